@@ -2,6 +2,7 @@
 //! deletes them.
 
 mod copies;
+mod emptied;
 mod mirrors;
 mod staging;
 mod task_writes;

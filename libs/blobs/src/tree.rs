@@ -156,6 +156,14 @@ impl Tree {
         self.extras.get(&entry.path).unwrap_or(&NO_EXTRAS)
     }
 
+    /// Returns the tree without some paths. Fails if a remaining entry is below one of them, or a hard link to one.
+    pub fn without(&self, is_left_out: impl Fn(&Path) -> bool) -> io::Result<Self> {
+        let Self { mut entries, mut extras } = self.clone();
+        entries.retain(|entry| !is_left_out(&entry.path));
+        extras.retain(|path, _| !is_left_out(path));
+        Self::new(entries)?.with_extras(extras)
+    }
+
     fn is_consistent(&self, entry: &TreeEntry) -> bool {
         match &entry.kind {
             TreeEntryKind::Directory | TreeEntryKind::Symlink { .. } => true,

@@ -39,6 +39,7 @@ pub struct Heartbeat {
 
 /// What the connection has to do now.
 #[derive(Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "it is returned and never stored")]
 pub enum HeartbeatAction {
     /// Send this message: a heartbeat, or measured usage in its place.
     Send(AgentMessage),

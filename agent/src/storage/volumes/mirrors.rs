@@ -3,8 +3,7 @@
 //! A snapshot is first written to a journal, which one rename commits for all its volumes. Only then do the mirrors change, and
 //! whoever reads one first replays what a crash has left. So a mirror is always seen as exactly one snapshot.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -86,7 +85,16 @@ impl Volumes {
         let mut blocks = FrameFile::new(File::open(manifest.with_added_extension(BLOCKS))?)?;
         content(directory, progress)?;
         // After an error, only a scan tells what the directory contains.
-        let previous = progress.written.take();
+        let mut previous = progress.written.take();
+        if let Some(old) = previous.as_ref().filter(|_| !read_label(directory).is_incomplete) {
+            let journal = manifest.parent().and_then(Path::file_stem).unwrap_or_default();
+            let moved = self.set_emptied_aside(directory, journal, old, &tree)?;
+            if !moved.is_empty() {
+                previous = Some(
+                    old.without(|path| path.iter().next().is_some_and(|volume| moved.contains(volume)))?,
+                );
+            }
+        }
         let options = WriteOptions { previous: previous.as_ref(), durable: true, ..WriteOptions::default() };
         progress.written = Some(blobs::write_tree(directory, &tree, options, &mut blocks)?.tree);
         self.discard_journal(directory)
@@ -140,8 +148,8 @@ impl Journal<'_> {
             .filter(|old| old.id() == baseline)
             .ok_or_else(restarted)?;
         let new = Tree::decode(manifest)?;
-        if !read_label(&directory).is_incomplete {
-            check_not_emptied(&old, &new)?;
+        if new.entries().len() == 1 && old.entries().len() > 1 {
+            return Err(io::Error::new(ErrorKind::NotFound, "the volume's directory is missing"));
         }
         let needed = blobs::needed_blocks(&new, Some(&old));
         let mut need = growth(&new, Some(&old));
@@ -211,20 +219,6 @@ pub(crate) fn check_takes_passes(directory: &Path) -> io::Result<()> {
         true => Err(io::Error::other("the copy has a snapshot, which a move must not overwrite")),
         false => Ok(()),
     }
-}
-
-/// A volume that has lost all its files has more likely lost its disk.
-fn check_not_emptied(old: &Tree, new: &Tree) -> io::Result<()> {
-    fn filled(tree: &Tree) -> BTreeSet<&OsStr> {
-        tree.entries().iter().filter_map(|entry| entry.path.parent()?.iter().next()).collect()
-    }
-    let Some(name) = filled(old).difference(&filled(new)).next().copied() else { return Ok(()) };
-    let text = format!(
-        "the volume {} is empty, so its mirror keeps the last snapshot: fail over to get the data back, or turn the mirror off \
-         and on again",
-        name.display()
-    );
-    Err(io::Error::new(ErrorKind::NotFound, text))
 }
 
 #[cfg(test)]

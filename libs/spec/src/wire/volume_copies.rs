@@ -47,6 +47,20 @@ pub struct CopyLabel {
     pub is_promoted: bool,
     /// Set if it has the files of one task, rather than volumes.
     pub writes: Option<TaskWrites>,
+    /// Set if it has what a mirror had in volumes that have become empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub emptied: Option<EmptiedVolumes>,
+}
+
+/// The volumes that one snapshot has emptied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EmptiedVolumes {
+    /// Their names.
+    pub names: Vec<String>,
+    /// The size of their files before.
+    pub bytes: u64,
+    /// Whether the copy has all volumes of its instance, so that tasks can use it.
+    pub is_whole: bool,
 }
 
 /// What a task has written outside its volumes.

@@ -149,7 +149,10 @@ fn classify(state: &State, inventories: &Inventories, agent: &AgentId, stored: &
         volume: claim.map(VolumeClaim::key),
         left_at: former.map(|former| former.left_at),
         expires_at,
-        is_offered: is_stranded && !has_mirror && !stored.label.is_incomplete,
+        is_offered: is_stranded
+            && !has_mirror
+            && !stored.label.is_incomplete
+            && stored.label.emptied.is_none(),
     }
 }
 

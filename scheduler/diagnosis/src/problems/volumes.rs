@@ -6,6 +6,9 @@ use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
 use crate::measured::volume_copies::SetAsideCopy;
 use crate::reasons::ProblemReason;
 
+/// An emptied volume that had less is taken for a spool, and raises no alert.
+const EMPTIED_WARNING_BYTES: u64 = 1 << 20;
+
 /// Returns the problems of volumes.
 pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     of_transfers(view).chain(of_copies(view))
@@ -44,7 +47,8 @@ pub fn changed_files(copies: &[SetAsideCopy], app: &str) -> Option<ProblemReason
 fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     view.set_aside.chunk_by(|one, other| one.owner_name() == other.owner_name()).filter_map(move |copies| {
         let waiting = || copies.iter().filter(|copy| copy.expires_at.is_none());
-        let first = waiting().find(|copy| copy.is_offered).or_else(|| waiting().next())?;
+        let (severity, first) =
+            waiting().map(|copy| (severity(copy), copy)).min_by_key(|(severity, _)| *severity)?;
         let copy = first.id();
         let host = view.state.agents.get(&first.agent)?.info.hostname.clone();
         let written_at = first.stored.content?.written_at;
@@ -52,11 +56,21 @@ fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let reason = match first.volume {
             _ if first.is_offered => ProblemReason::CopyOffered { copy, host, written_at },
             _ if first.stored.label.writes.is_some() => changed_files(copies, first.owner_name())?,
+            _ if let Some(emptied) = first.stored.label.emptied.clone() => {
+                ProblemReason::Emptied { copy, host, emptied, others }
+            }
             Some(_) if first.is_former() => ProblemReason::FormerCopy { copy, host, written_at, others },
             _ => ProblemReason::UnknownCopy { copy, host, written_at, others },
         };
-        let severity = if first.is_offered { Severity::Critical } else { Severity::Warning };
         let name = first.owner_name().to_owned();
         Some(Problem::new(severity, ProblemKind::Volume, name, ProblemCause::CopySetAside, reason))
     })
+}
+
+fn severity(copy: &SetAsideCopy) -> Severity {
+    match &copy.stored.label.emptied {
+        _ if copy.is_offered => Severity::Critical,
+        Some(emptied) if emptied.bytes < EMPTIED_WARNING_BYTES => Severity::Notice,
+        _ => Severity::Warning,
+    }
 }

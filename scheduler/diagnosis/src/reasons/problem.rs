@@ -253,6 +253,14 @@ pub enum ProblemReason {
         more_copies(*.others)
     )]
     ChangedFiles { copy: String, paths: Vec<String>, others: usize },
+    #[error(
+        "its volume {} has become empty, and the files that the mirror had are kept on {host}{}; to do: if you need them, run \
+         {}. Otherwise, `clusterctl volumes remove {copy}` deletes them",
+        .emptied.names.join(" and "),
+        more_copies(*.others),
+        if .emptied.is_whole { format!("`clusterctl volumes use {copy}`") } else { format!("`clusterctl volumes backup {copy} {copy}.tar`") }
+    )]
+    Emptied { copy: String, host: String, emptied: spec::wire::volume_copies::EmptiedVolumes, others: usize },
 }
 
 impl ProblemReason {

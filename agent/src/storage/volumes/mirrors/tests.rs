@@ -39,10 +39,9 @@ fn promoted(volumes: &Volumes) -> [String; 2] {
 }
 
 #[test]
-fn a_broken_transfer_and_an_empty_source_leave_the_last_snapshot() {
+fn a_broken_transfer_leaves_the_last_snapshot() {
     let (_data, volumes) = with_old_snapshot();
     assert!(receive(&volumes, &NEW, 1).is_err());
-    assert_eq!(receive(&volumes, &[], 0).err().unwrap().kind(), ErrorKind::NotFound);
     assert!(check_not_superseded(&volumes.path(&key())).is_err(), "no task starts with a mirror");
     assert_eq!(promoted(&volumes), ["old a", "old b"]);
 }
@@ -70,4 +69,28 @@ fn a_late_snapshot_touches_neither_a_newer_one_nor_a_promoted_mirror() {
     assert!(arriving.commit().is_err());
     assert!(volumes.open_mirror(&key()).is_err() && check_takes_passes(&volumes.path(&key())).is_err());
     assert_eq!(promoted(&volumes), ["new a", "new b"]);
+}
+
+#[test]
+fn a_volume_that_is_emptied_again_and_again_keeps_its_largest_and_its_latest_content_despite_crashes() {
+    let (data, mut volumes) = with_old_snapshot();
+    for (text, crashes) in [("first", false), ("the largest", true), ("third", false), ("latest", true)] {
+        receive(&volumes, &[("a", text)], 0).unwrap().commit().unwrap();
+        let journal = receive(&volumes, &[], 0).unwrap();
+        if crashes {
+            fs::rename(journal.scratch.path(), journal.scratch.path().with_extension(JOURNAL)).unwrap();
+            drop(journal);
+            volumes = Volumes::new(data.path());
+        } else {
+            journal.commit().unwrap();
+        }
+        volumes.open_mirror(&key()).unwrap();
+        assert_eq!(fs::read_dir(volumes.path(&key()).join("data")).unwrap().count(), 0);
+    }
+    let copies = volumes.inventory(0.0).unwrap().copies.into_iter();
+    let mut kept = Vec::from_iter(
+        copies.flat_map(|copy| fs::read_to_string(volumes.root.join(copy.directory).join("data/a"))),
+    );
+    kept.sort();
+    assert_eq!(kept, ["latest", "the largest"]);
 }
