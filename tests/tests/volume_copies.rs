@@ -1,5 +1,7 @@
 //! Tests that no copy of a volume is deleted unless a person names it, on machines that share no files.
 
+mod last_copy;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;

@@ -694,9 +694,10 @@ async fn make_sandbox(
 ) -> Result<FetchUsers, RuntimeError> {
     // A database that starts with an empty volume looks healthy and takes new data, which hides the loss.
     if launch.has_data && matches!(tokio::fs::try_exists(&launch.volumes).await, Ok(false)) {
+        disk.volumes().changed.notify_one();
         return Err(RuntimeError::Failed(format!(
-            "its persistent volumes are missing: `clusterctl volumes` lists any other copy. Or mount their disk or put back {}. \
-             To go on without the data: clusterctl kill --wipe {}",
+            "its persistent volumes are missing: mount their disk or put back {}. Or go on with a mirror or another copy, which \
+             `clusterctl status` offers, or with a backup. If there is none, start empty: clusterctl kill --wipe {}",
             launch.volumes.display(),
             launch.task.of_container(0)
         )));

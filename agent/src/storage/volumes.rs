@@ -107,9 +107,10 @@ impl Volumes {
             locked(&self.unused).insert(directory.to_owned());
         }
         files::make_dir(directory, files::PRIVATE)?;
-        self.changed.notify_one();
         let volume = directory.join(name);
-        match fs::create_dir(&volume) {
+        let created = fs::create_dir(&volume);
+        self.changed.notify_one();
+        match created {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
             created => created?,
         }
@@ -145,9 +146,10 @@ impl Volumes {
             let place =
                 place.ok_or_else(|| io::Error::other(format!("its shared volume {name} was deleted")))?;
             if place.has_data && !place.path().try_exists()? {
+                self.changed.notify_one();
                 return Err(io::Error::other(format!(
-                    "its shared volume {name} is missing: `clusterctl volumes` lists any other copy. Or mount its disk or put back \
-                     {}, or restore a backup. To go on without the data, remove its apps and then the volume",
+                    "its shared volume {name} is missing: mount its disk or put back {}. Or go on with a mirror or another copy, which \
+                     `clusterctl status` offers, or with a backup. If there is none, remove its apps and then the volume",
                     place.path().display()
                 )));
             }

@@ -13,6 +13,7 @@ use spec::backups::BackupSubject;
 use state::{Alert, AlertChanges, State, short_task};
 
 use crate::problems::{Problem, ProblemCause, ProblemKind, Severity, group_by_cause};
+use crate::reasons::Recovery;
 
 /// Alerts that fire, and that are resolved, in one message. It has to fit in a log entry.
 const BATCH_MAX: usize = 50;
@@ -104,14 +105,11 @@ fn recovery(state: &State, machine: &Problem, now: Timestamp) -> Option<String> 
             .backups
             .as_ref()
             .and_then(|all| all.records.get(&BackupSubject::Volume(claim.key()))?.succeeded_at);
-        match set.and_then(|set| Some((set, set.snapshot().ok()?.taken_at))) {
+        match set.and_then(|set| Some((set, Recovery::of(state, set, true)?))) {
             Some((set, _)) if set.check_automatic(now).is_ok() && set.check_leases().is_ok() => {
                 format!("{name} fails over automatically")
             }
-            Some((set, at)) => format!(
-                "{name} needs `clusterctl volumes failover {} --machine-is-off`, without the writes since {at}",
-                short_task(&set.first().task)
-            ),
+            Some((_, recovery)) => format!("for {name}, {recovery}"),
             None if backup.is_some() => format!("{name} needs `clusterctl backups restore {name} --to HOST`"),
             None => format!(
                 "{name} needs a backup of yours: `clusterctl volumes restore {volume} FILE --to HOST`"

@@ -247,6 +247,7 @@ impl VolumeHistory {
                 directory: directory.clone(),
                 label: copy.label.clone(),
                 content: copy.is_measured.then(CopyContent::default),
+                lacks_volumes: false,
             });
             let inventory =
                 VolumeInventory { copies: copies.collect(), is_disk_short: self.rng.u32(..10) == 0 };

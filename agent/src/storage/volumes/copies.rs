@@ -36,7 +36,8 @@ impl Volumes {
                 let content = locked(&self.contents).get(&path).copied();
                 let label = read_label(&path);
                 if label.writes.as_ref().is_none_or(|writes| !writes.paths.is_empty()) {
-                    copies.push(StoredCopy { directory, label, content });
+                    let lacks_volumes = fs::read_dir(&path).is_ok_and(|mut volumes| volumes.next().is_none());
+                    copies.push(StoredCopy { directory, label, content, lacks_volumes });
                 }
             }
         }

@@ -29,6 +29,8 @@ pub struct StoredCopy {
     pub label: CopyLabel,
     /// Known once the copy is set aside.
     pub content: Option<CopyContent>,
+    /// Whether the directory has no volume in it, not even an empty one.
+    pub lacks_volumes: bool,
 }
 
 /// What an agent stores about a copy. Those of releases before 0.5 have the default, which protects the data.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::{AgentId, GroupId};
-use base::limits::REPLACED_COPY_SECONDS;
+use base::limits::{REPLACED_COPY_SECONDS, VOLUME_COPIES_LISTED_MAX};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::task::volumes::VolumeKey;
@@ -88,10 +88,26 @@ impl CurrentCopy {
         let Some(inventory) = inventories.get(&claim.agent) else { return Self::Unknown };
         let name = claim.directory(claim.copies.number).directory_name();
         match inventory.copies.iter().find(|copy| copy.directory == name) {
-            Some(copy) if !copy.label.is_superseded && !copy.label.is_incomplete => Self::Present,
+            Some(copy) if !copy.label.is_superseded && !copy.label.is_incomplete && !copy.lacks_volumes => {
+                Self::Present
+            }
             _ => Self::Unusable,
         }
     }
+}
+
+/// Returns the mirrored volumes whose agent lacks the copy in use.
+pub fn missing_volumes(state: &State, inventories: &Inventories) -> Vec<VolumeKey> {
+    let is_missing = |claim: &VolumeClaim| {
+        let name = claim.directory(claim.copies.number).directory_name();
+        let listed =
+            inventories.get(&claim.agent).filter(|listed| listed.copies.len() < VOLUME_COPIES_LISTED_MAX);
+        listed.is_some_and(|listed| {
+            listed.copies.iter().all(|copy| copy.directory != name || copy.lacks_volumes)
+        })
+    };
+    let mirrored = state.volumes.values().filter(|claim| claim.copies.mirror.latest.is_some());
+    mirrored.filter(|claim| is_missing(claim)).map(|claim| claim.key()).collect()
 }
 
 /// Returns the copies that are set aside, also those that their agent has not measured yet.

@@ -3,7 +3,7 @@
 use state::{MirrorRefusal, MirrorSet, Presence, VolumeRefusal, short_task};
 
 use super::{ClusterView, EXPECTED_MILLIS, Problem, ProblemCause, ProblemKind, Severity};
-use crate::reasons::{MirrorProblem, ProblemReason};
+use crate::reasons::{MirrorProblem, ProblemReason, Recovery};
 
 /// How long a failover is reported.
 const FAILOVER_SHOWN_MILLIS: u64 = 24 * 3_600_000;
@@ -38,7 +38,7 @@ fn of_mirrors(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             claim.copies.mirror.copies().next().filter(|_| !is_away).map_or(&source.id, |copy| &copy.agent);
         let name = claim.key().owner_id().to_owned();
         let problem = Problem::new(
-            Severity::Warning,
+            if matches!(reason, MirrorProblem::Missing(_)) { Severity::Critical } else { Severity::Warning },
             ProblemKind::Volume,
             name,
             ProblemCause::Mirror,
@@ -60,6 +60,10 @@ fn without_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorPr
     };
     let volume = short_task(&set.first().task);
     let obstacle = set.failover().map(|_| obstacle);
+    let recovery = Recovery::of(view.state, set, true)?;
+    if recovery.is_backup || set.check_leases().is_err() {
+        return Some(MirrorProblem::Stranded { recovery, obstacle });
+    }
     Some(MirrorProblem::Offered { host, taken_at: snapshot.taken_at, volume, obstacle })
 }
 
@@ -75,7 +79,9 @@ fn with_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProbl
         )
     };
     let reason = if let Some(failure) = mirror.failure.clone() {
-        MirrorProblem::Failed { failure, taken_at }
+        let is_missing = set.claims.iter().any(|claim| view.missing_volumes.contains(&claim.key()));
+        let recovery = Recovery::of(view.state, set, false).filter(|_| is_missing);
+        recovery.map_or(MirrorProblem::Failed { failure, taken_at }, MirrorProblem::Missing)
     } else if mirror.target.is_none() && !view.state.agents.values().any(|agent| set.can_be_on(agent)) {
         MirrorProblem::NoAgent
     } else if let Some(at) =

@@ -64,6 +64,8 @@ pub struct ClusterView<'a> {
     pub host_addresses: &'a crate::measured::host_addresses::HostAddresses,
     /// The copies of volumes that are set aside, in the order of their owners.
     pub set_aside: &'a [SetAsideCopy],
+    /// The mirrored volumes that their agent lacks.
+    pub missing_volumes: &'a [spec::task::volumes::VolumeKey],
     /// The agents that others could not connect to.
     pub blocked_transfers: &'a [BlockedTransfer],
     /// The masters; empty if they are not known.

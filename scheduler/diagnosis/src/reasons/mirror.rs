@@ -1,7 +1,8 @@
 //! What is not well with the mirror of a volume.
 
 use base::time::Timestamp;
-use state::VolumeRefusal;
+use spec::backups::BackupSubject;
+use state::{MirrorSet, Presence, State, VolumeClaim, VolumeRefusal, short_task};
 
 use super::after;
 
@@ -23,6 +24,67 @@ pub enum MirrorProblem {
          since {taken_at}{}", after(". It does not fail over automatically: ", .obstacle)
     )]
     Offered { host: String, taken_at: Timestamp, volume: String, obstacle: Option<VolumeRefusal> },
+    #[error("its machine is not responding. If it is gone, switch it off. Then {recovery}{}", after(". It does not fail over automatically: ", .obstacle))]
+    Stranded { recovery: Recovery, obstacle: Option<VolumeRefusal> },
+    #[error("its data is missing on its machine. If you cannot mount its disk again, {0}")]
+    Missing(Recovery),
     #[error("it failed over at {at}. Writes between {from} and then may exist only on its former machine")]
     FailedOver { from: Timestamp, at: Timestamp },
+}
+
+/// The commands with which mirrored volumes go on without their data: from the mirror, or from backups if those are newer.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error(
+    "`{}` {} on {host}, without the writes since {at}",
+    .commands.join(" && "),
+    if *.is_backup { "restores the last backup, which is newer than the mirror," } else { "switches to the mirror" }
+)]
+pub struct Recovery {
+    commands: Vec<String>,
+    host: String,
+    at: Timestamp,
+    pub(crate) is_backup: bool,
+}
+
+impl Recovery {
+    /// Returns `None` without a complete mirror. `is_away`: the machine of the volumes does not respond, and a person switches it off.
+    pub(crate) fn of(state: &State, set: &MirrorSet<'_>, is_away: bool) -> Option<Self> {
+        let snapshot = set.snapshot().ok()?;
+        let (source, host) = (state.agents.get(&set.first().agent)?, state.host_of(&snapshot.copy.agent));
+        let flag = if is_away { "--machine-is-off" } else { "--force" };
+        let failover = format!("clusterctl volumes failover {} {flag}", short_task(&set.first().task));
+        let newer_backup = |claim: &&VolumeClaim| {
+            let record = state.backups.as_ref()?.records.get(&BackupSubject::Volume(claim.key()))?;
+            // One that has shrunk since may be of the damage.
+            let is_intact = record.shrunk.is_none_or(|(at, _)| at < snapshot.taken_at);
+            record.succeeded_at.filter(|at| is_intact && *at > snapshot.taken_at)
+        };
+        let saved = Vec::from_iter(set.claims.iter().filter(|claim| !state.is_excluded_from_backups(claim)));
+        // Only the mirror has the volumes without a backup. Tasks run after a failover, so just one restore may follow it.
+        let needs_mirror = saved.len() < set.claims.len();
+        let Some(at) =
+            saved.iter().map(newer_backup).min().flatten().filter(|_| !needs_mirror || saved.len() == 1)
+        else {
+            return Some(Self { commands: vec![failover], host, at: snapshot.taken_at, is_backup: false });
+        };
+        let first = match needs_mirror {
+            true => Some(failover),
+            false => (is_away && source.presence != Presence::Lost)
+                .then(|| format!("clusterctl agents off {}", source.id)),
+        };
+        // The tasks start after the last restore, so none can wait for them.
+        let restore = |claim: &&VolumeClaim| {
+            format!(
+                "clusterctl backups restore {} --to {} --detach",
+                short_task(&claim.task),
+                snapshot.copy.agent
+            )
+        };
+        Some(Self {
+            commands: first.into_iter().chain(saved.iter().map(restore)).collect(),
+            host,
+            at,
+            is_backup: true,
+        })
+    }
 }

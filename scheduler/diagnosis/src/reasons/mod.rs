@@ -13,7 +13,7 @@ use std::fmt::Display;
 
 pub use advice::{Advice, CancelAdvice};
 pub use command::{NamedAgent, SuggestedCommand};
-pub use mirror::MirrorProblem;
+pub use mirror::{MirrorProblem, Recovery};
 pub use problem::{AbsentAgents, ClockGap, ProblemReason, SkipReason};
 pub use wait::{
     AgentMisfit, AgentProblem, FailureReason, OutdatedReason, PortHint, RunWait, StayReason, WaitReason,

@@ -207,8 +207,8 @@ pub enum ProblemReason {
     #[error(transparent)]
     Mirror(super::MirrorProblem),
     #[error(
-        "it is lost, with mirrored volumes: start it again with its data directory, or fail over to their mirrors, beginning with \
-         `clusterctl volumes failover {0}`"
+        "it is lost, with mirrored volumes: start it again with its data directory, or run the command that `clusterctl status` \
+         shows for each of its volumes, such as {0}"
     )]
     LostWithMirrors(String),
     #[error(

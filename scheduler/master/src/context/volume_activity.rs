@@ -11,7 +11,7 @@ use base::ids::AgentId;
 use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy};
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::VolumeInventory;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// The transfers and measurements of volumes on this master.
 #[derive(Debug, Default)]
@@ -26,6 +26,8 @@ pub struct VolumeActivity {
     inventories: Mutex<Arc<Inventories>>,
     /// The copies that are set aside, as of the leader's last review.
     pub set_aside: ArcSwap<Vec<SetAsideCopy>>,
+    /// The mirrored volumes that their agent lacked at that review.
+    pub missing: watch::Sender<Vec<VolumeKey>>,
 }
 
 /// What one agent was last asked to measure.

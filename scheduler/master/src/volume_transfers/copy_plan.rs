@@ -79,7 +79,12 @@ mod tests {
             let content = CopyContent { bytes: number, written_at: Timestamp::from_millis(9 - number) };
             let label =
                 CopyLabel { key: Some(key.clone()), is_superseded: number < 2, ..CopyLabel::default() };
-            let copy = StoredCopy { directory: key.directory_name(), label, content: Some(content) };
+            let copy = StoredCopy {
+                directory: key.directory_name(),
+                label,
+                content: Some(content),
+                lacks_volumes: false,
+            };
             Arc::make_mut(inventories.entry(test.agent(agent)).or_default()).copies.push(copy);
         }
         (test, inventories)

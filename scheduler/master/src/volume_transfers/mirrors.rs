@@ -14,7 +14,7 @@ use state::{
 };
 use system::clock;
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 use transfer::{
@@ -113,8 +113,13 @@ impl MirrorWorker {
             let latest = claim.copies.mirror.latest.as_ref().filter(|latest| latest.copy == self.job.target);
             latest.map_or(every, |latest| Duration::from_millis(clock::now().millis_since(latest.taken_at)))
         };
+        let mut missing = self.cluster.volumes.missing.subscribe();
         loop {
-            sleep(every.saturating_sub(self.claims()?.iter().map(age).max()?)).await;
+            // A failed snapshot keeps a wipe from deleting the mirror, so that of a missing volume is not left to the interval.
+            let is_missing =
+                missing.wait_for(|keys| keys.iter().any(|key| self.job.sources.contains_key(key)));
+            let due_in = every.saturating_sub(self.claims()?.iter().map(age).max()?);
+            let _either = timeout(due_in, is_missing).await.is_ok();
             let (step, pause) = match self.patient_snapshot().await {
                 Ok(snapshot) => {
                     (MirrorStep::Record(self.job.sources.keys().cloned().collect(), snapshot), INTERVAL)

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use base::ids::AgentId;
 use base::limits::TRANSFER_STALL_SECONDS;
-use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy, set_aside_copies};
+use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy, missing_volumes, set_aside_copies};
 use spec::wire::volume_copies::ReleaseGround;
 use state::{State, VolumeStep};
 use system::clock;
@@ -66,6 +66,8 @@ fn review(cluster: &MasterContext) -> (Arc<State>, Arc<Inventories>, Vec<SetAsid
     let copies = set_aside_copies(&state, &inventories);
     let measured = copies.iter().filter(|copy| copy.stored.content.is_some());
     cluster.volumes.set_aside.store(Arc::new(measured.cloned().collect()));
+    let missing = missing_volumes(&state, &inventories);
+    cluster.volumes.missing.send_if_modified(|known| std::mem::replace(known, missing) != *known);
     (state, inventories, copies)
 }
 

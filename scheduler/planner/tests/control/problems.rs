@@ -37,6 +37,7 @@ fn found_with(cluster: &TestCluster, is_public: bool, agents: &ObservedCondition
         agents,
         ingresses: None,
         set_aside: &[],
+        missing_volumes: &[],
         host_addresses: const { &std::collections::BTreeMap::new() },
         blocked_transfers: &[],
         masters: &[],

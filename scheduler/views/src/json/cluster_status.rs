@@ -49,6 +49,7 @@ pub fn all_problems(
         agents: &measured.conditions,
         ingresses: measured.ingresses.as_ref(),
         set_aside: &measured.set_aside,
+        missing_volumes: &measured.missing_volumes,
         host_addresses: &measured.host_addresses,
         blocked_transfers: &measured.blocked_transfers,
         masters: masters.unwrap_or_default(),

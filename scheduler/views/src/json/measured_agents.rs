@@ -59,6 +59,9 @@ pub struct MeasuredAgents {
     /// The copies of volumes that are set aside.
     #[serde(default)]
     pub set_aside: Arc<Vec<SetAsideCopy>>,
+    /// The mirrored volumes that their agent lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_volumes: Vec<spec::task::volumes::VolumeKey>,
     /// The agents that others could not connect to.
     #[serde(default)]
     pub blocked_transfers: Vec<diagnosis::measured::blocked_transfer::BlockedTransfer>,
@@ -124,6 +127,12 @@ impl MeasuredAgents {
             volumes: self.volumes.clone(),
             traffic: self.traffic.clone(),
             set_aside: self.set_aside.clone(),
+            missing_volumes: self
+                .missing_volumes
+                .iter()
+                .filter(|key| state.volumes.contains_key(*key))
+                .cloned()
+                .collect(),
             blocked_transfers: self.blocked_transfers.clone(),
             certificates: BTreeMap::new(),
         }

@@ -1,0 +1,176 @@
+//! Tests that whoever does what `status` advises gets the last good copy of a volume back. They use only the CLI and the files of volumes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use harness::cargo::output_of;
+use harness::{Daemon, ProcessCluster, RestClient, wait_for, wait_until};
+use serde_json::json;
+
+/// The app `/db` on `agent-1`, with the volumes `data` and `spool`.
+struct Database {
+    daemons: Vec<Daemon>,
+    cluster: ProcessCluster,
+}
+
+impl Database {
+    fn with_rows(rows: &str) -> anyhow::Result<Self> {
+        let cluster = ProcessCluster::new()?;
+        let db = Self { daemons: cluster.start("process")?.into(), cluster };
+        let volumes = ["data", "spool"]
+            .map(|name| json!({"containerPath": name, "mode": "RW", "persistent": {"size": 10}}));
+        db.cluster.create_app(
+            &json!({"id": "/db", "cmd": "exec sleep 1000", "cpus": 0.1, "mem": 32, "portDefinitions": [],
+            "maxLaunchDelaySeconds": 2, "container": {"type": "MESOS", "volumes": volumes}}),
+        )?;
+        db.cluster.wait_until_running("/db", 1)?;
+        db.write(rows)?;
+        Ok(db)
+    }
+
+    fn mirror(&mut self, every: &str) -> anyhow::Result<()> {
+        self.daemons.push(self.cluster.agent("agent-2", "process")?);
+        wait_until("the mirror", || self.run(&format!("volumes mirror /db --every {every} --max-pause 60s")))
+            .map(drop)
+    }
+
+    fn back_up(&self, target: &Path) -> anyhow::Result<()> {
+        self.run("ca init")?;
+        wait_until("the backups", || self.run(&format!("backups enable {}", target.display()))).map(drop)
+    }
+
+    fn run(&self, line: &str) -> anyhow::Result<String> {
+        let mut command = self.cluster.clusterctl(&Vec::from_iter(line.split_whitespace()))?;
+        output_of(command.env("RESTIC_PASSWORD", "password").current_dir(self.cluster.dir.path()))
+    }
+
+    /// Returns the directories of the copies on an agent.
+    fn copies(&self, agent: &str) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.cluster.path(agent).join("volumes")).into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).filter(|path| path.join("spool").is_dir()).collect()
+    }
+
+    fn write(&self, rows: &str) -> anyhow::Result<()> {
+        Ok(fs::write(self.copies("agent-1")[0].join("data/rows"), rows)?)
+    }
+
+    fn await_mirrored(&self, file: &str, text: &str) -> anyhow::Result<()> {
+        let has_text = |copy: &PathBuf| fs::read_to_string(copy.join(file)).is_ok_and(|found| found == text);
+        wait_for(text, || Ok(self.copies("agent-2").iter().any(has_text)))
+    }
+
+    fn lose_directory(&self) -> anyhow::Result<()> {
+        self.run("scale /db 0")?;
+        fs::remove_dir_all(&self.copies("agent-1")[0])?;
+        self.run("scale /db 1 --detach").map(drop)
+    }
+
+    /// Waits for a problem with these words, and returns its first command line.
+    fn advice(&self, words: &str) -> anyhow::Result<String> {
+        wait_until(words, || {
+            let problems = self.cluster.get("/v1/status")?["problems"].take();
+            let mut reasons =
+                problems.as_array().into_iter().flatten().filter_map(|problem| problem["reason"].as_str());
+            let line =
+                reasons.find(|reason| reason.contains(words)).and_then(|reason| reason.split('`').nth(1));
+            line.map(str::to_owned).with_context(|| problems.to_string())
+        })
+    }
+
+    /// Runs that line as it is printed, and returns it.
+    fn follow(&self, words: &str) -> anyhow::Result<String> {
+        let line = self.advice(words)?;
+        for command in line.split(" && ") {
+            self.run(command.strip_prefix("clusterctl ").context("no command")?)
+                .with_context(|| line.clone())?;
+        }
+        Ok(line)
+    }
+
+    fn expect_rows(&self, rows: &str) -> anyhow::Result<()> {
+        let found = wait_until("the task", || self.run("exec /db -- cat data/rows"))?;
+        ensure!(found == rows, "the task has {found:.100}");
+        Ok(())
+    }
+}
+
+#[test]
+fn a_lost_directory_comes_back_from_its_mirror() -> anyhow::Result<()> {
+    let mut db = Database::with_rows("precious")?;
+    db.mirror("1h")?;
+    db.lose_directory()?;
+    assert!(db.follow("its data is missing")?.contains("volumes failover"));
+    db.expect_rows("precious")
+}
+
+#[test]
+fn a_wipe_after_a_lost_directory_leaves_the_mirror() -> anyhow::Result<()> {
+    let mut db = Database::with_rows("precious")?;
+    db.mirror("1h")?;
+    db.lose_directory()?;
+    db.advice("its data is missing")?;
+    wait_until("the wipe", || {
+        let task = db.cluster.get("/v1/volumes")?["volumes"][0]["taskId"].take();
+        db.run(&format!("kill --wipe {}", task.as_str().context("no volume")?))
+    })?;
+    db.cluster.wait_until_running("/db", 1)?;
+    db.follow("no task has its data")?;
+    db.expect_rows("precious")
+}
+
+#[test]
+fn an_emptied_volume_is_set_aside_and_its_neighbour_stays_mirrored() -> anyhow::Result<()> {
+    let mut db = Database::with_rows("one")?;
+    let job = db.copies("agent-1")[0].join("spool/job");
+    fs::write(&job, "a waiting mail")?;
+    db.mirror("1s")?;
+    fs::remove_file(job)?;
+    db.write("two")?;
+    db.await_mirrored("data/rows", "two")?;
+    let line = db.follow("its volume spool has become empty")?;
+    let archive = fs::read(db.cluster.path(line.rsplit(' ').next().context("no file")?))?;
+    assert!(String::from_utf8_lossy(&archive).contains("a waiting mail"));
+
+    let rows = "row\n".repeat(300_000);
+    db.write(&rows)?;
+    db.await_mirrored("data/rows", &rows)?;
+    fs::remove_file(db.copies("agent-1")[0].join("data/rows"))?;
+    db.follow("its volume data has become empty")?;
+    db.expect_rows(&rows)
+}
+
+#[test]
+fn a_backup_is_offered_for_a_dead_machine_if_it_is_newer_than_the_mirror() -> anyhow::Result<()> {
+    let (mut db, target) = (Database::with_rows("mirrored")?, tempfile::tempdir()?);
+    db.mirror("1h")?;
+    db.write("backed up")?;
+    db.back_up(target.path())?;
+    db.daemons[1].kill()?;
+    db.follow("its machine is not responding")?;
+    db.expect_rows("backed up")
+}
+
+#[test]
+fn the_good_backup_outlives_a_wipe_and_that_of_another_cluster_is_taken_only_by_its_id() -> anyhow::Result<()>
+{
+    let rows = "production\n".repeat(10_000);
+    let (db, target) = (Database::with_rows(&rows)?, tempfile::tempdir()?);
+    db.back_up(target.path())?;
+    let staging = Database::with_rows("staging")?;
+    let before = system::clock::now();
+    staging.back_up(target.path())?;
+    let refusal = staging.run(&format!("backups restore /db --at {before}")).unwrap_err().to_string();
+    assert!(refusal.split_whitespace().collect::<String>().contains("nameitbyitsid"), "{refusal}");
+    drop(staging);
+
+    db.write("")?;
+    (0..3).try_for_each(|_| db.run("backups run").map(drop))?;
+    db.follow("its backup has shrunk")?;
+    db.expect_rows(&rows)?;
+
+    let list = db.run("backups list /db")?;
+    let other = list.lines().find(|line| line.contains("other (")).with_context(|| list.clone())?;
+    assert_eq!(db.run(&format!("backups restore {other:.8} --path data/rows --file -"))?, "staging");
+    Ok(())
+}
