@@ -5,6 +5,7 @@ pub mod cgroup;
 pub mod docker;
 pub mod hollow;
 pub mod memory_kills;
+mod output_watch;
 pub mod process;
 pub mod shim;
 pub mod task_locks;

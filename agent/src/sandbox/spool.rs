@@ -44,7 +44,12 @@ pub(crate) enum SpoolEnd {
     WriteFailed,
     Full,
     Unread,
+    Discarded,
 }
+
+/// Why output is missing that Docker still held after the exit.
+pub(crate) const DISCARDED: &str =
+    "its machine was so slow that Docker may have discarded the end of the output";
 
 impl SpoolEnd {
     /// Returns why output is missing, for the byte in the header of a spool that has no writer any more.
@@ -52,6 +57,7 @@ impl SpoolEnd {
         Some(match byte {
             _ if byte == Self::Complete as u8 => return None,
             _ if byte == Self::WriteFailed as u8 => "the agent's disk is full or cannot be written",
+            _ if byte == Self::Discarded as u8 => DISCARDED,
             _ if byte == Self::Full as u8 => "the spool on the agent is full",
             _ if byte == Self::Unread as u8 => {
                 "the spool on the agent was full, and its reader was gone for too long"

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use base::limits::OUTPUT_SPOOL_BYTES_MAX;
 use gantry_tests::{NOISE_BLOCK_BYTES, TestImage, noise_block};
-use harness::{ProcessCluster, RestClient, programs_dir, wait_for};
+use harness::{ProcessCluster, RestClient, find_processes, programs_dir, stop, wait_for};
+use rustix::process::Signal;
 use serde_json::json;
 
 /// Size of the large output in MiB, unless `GANTRY_TEST_OUTPUT_MIB` sets another: more than logs and spools hold.
@@ -115,6 +116,48 @@ fn output_of_a_container_is_kept_when_its_writer_exits_while_the_reader_pauses()
     std::thread::sleep(Duration::from_secs(5));
     has_all_blocks(client).context("run")?;
     has_all_blocks(exec).context("exec")
+}
+
+/// The relay and the agent get no processor from before the exit until Docker has stopped waiting for them.
+#[test]
+fn output_that_docker_discards_on_a_starved_machine_fails_run_and_exec() -> anyhow::Result<()> {
+    let (image, cluster) = (TestImage::new("actor", "starved-reader")?, ProcessCluster::new()?);
+    let [_master, agent] = cluster.start("docker")?;
+    let docker = json!({"type": "DOCKER", "docker": {"image": image.0}});
+    cluster.create_app(
+        &json!({"id": "/idle", "args": ["sleep"], "cpus": 0.01, "mem": 64, "container": docker}),
+    )?;
+    cluster.wait_until_running("/idle", 1)?;
+    let actions = ["say", "starved", "pause", "1000", "clog"];
+    for is_exec in [false, true] {
+        let mut client = match is_exec {
+            true => {
+                let mut exec = cluster.clusterctl(&["exec", "/idle", "--", "/actor"])?;
+                exec.args(actions)
+                    .stdin(Stdio::null())
+                    .stdout(Stdio::piped())
+                    .stderr(Stdio::piped())
+                    .spawn()?
+            }
+            false => run(&cluster, Some(&image), &actions)?,
+        };
+        client.stdout.as_mut().context("no output")?.read_exact(&mut [0; "starved\n".len()])?;
+        let spools = cluster.path("agent-1/spools").display().to_string();
+        let is_relay = |pid: &i32| {
+            std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(&spools))
+        };
+        let relay = find_processes("--spec").into_iter().find(is_relay).map(i32::unsigned_abs);
+        let reader = relay.filter(|_| !is_exec).unwrap_or(agent.pid());
+        stop::send_signal(reader, Signal::STOP.as_raw());
+        std::thread::sleep(Duration::from_secs(if is_exec { 6 } else { 9 }));
+        stop::send_signal(reader, Signal::CONT.as_raw());
+        // Newer versions of containerd wait for longer, and then nothing is lost.
+        if let Err(error) = has_all_blocks(client) {
+            println!("{error}");
+            ensure!(error.to_string().starts_with("exit status"), "it has succeeded with {error}");
+        }
+    }
+    Ok(())
 }
 
 /// Docker splits lines at 16 KiB, which is within a character of the first line here.

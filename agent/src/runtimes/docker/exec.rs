@@ -1,7 +1,8 @@
 //! Runs commands inside running containers, for COMMAND health checks and for clients.
 
 use std::io;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -22,7 +23,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::errors;
 use super::transport::ExecTransport;
+use crate::runtimes::output_watch::{self, OutputWatch, Writer};
 use crate::runtimes::process::proc;
+use crate::sandbox::spool::DISCARDED;
 use crate::task::{EXEC_PART_BYTES, ExecInput, ExecOutput, ExecSession, RuntimeError};
 
 /// Starts a command.
@@ -130,6 +133,21 @@ impl AttachedProgram {
         timeout(EXIT_CHECK_INTERVAL, running).await == Ok(Some(true))
     }
 
+    /// Finds the process of a command.
+    async fn identify(self, api: bollard::Docker, writer: Arc<OnceLock<Writer>>) -> Option<()> {
+        let Self::Command(id) = self else { return None };
+        loop {
+            let state = api.inspect_exec(&id).await.ok()?;
+            // Output may come before the Engine has noted the pid.
+            if state.pid != Some(0) || state.running != Some(true) {
+                return writer
+                    .set(Writer { container: state.container_id?, command: Some((id, state.pid?)) })
+                    .ok();
+            }
+            tokio::time::sleep(output_watch::INTERVAL).await;
+        }
+    }
+
     async fn resize(self, api: bollard::Docker, TerminalSize { width, height }: TerminalSize) {
         for _ in 0..RESIZES_MAX {
             let resized = match &self {
@@ -209,8 +227,17 @@ impl ContainerOutput {
     async fn forward(mut self, parts: mpsc::UnboundedSender<WaitingOutput>) {
         let room = Arc::new(Semaphore::new(WAITING_AFTER_EXIT_MAX));
         let (mut has_exited, mut checked_at) = (false, Instant::now());
+        let mut watch = OutputWatch::new(match &self.program {
+            AttachedProgram::Main(container) => Some(container.clone()),
+            AttachedProgram::Command(_) => None,
+        });
+        let mut lookup = Some(self.program.clone().identify(self.guard.api.clone(), watch.writer.clone()));
         loop {
+            if let Some(lookup) = lookup.take_if(|_| watch.is_large()) {
+                tokio::spawn(lookup);
+            }
             while WAITING_AFTER_EXIT_MAX - room.available_permits() >= WAITING_BYTES_MAX {
+                watch.note(0);
                 if checked_at.elapsed() >= EXIT_CHECK_INTERVAL {
                     has_exited = !self.program.is_running(&self.guard.api).await;
                     checked_at = Instant::now();
@@ -221,7 +248,7 @@ impl ContainerOutput {
                 let reserve = (WAITING_AFTER_EXIT_MAX - WAITING_BYTES_MAX + 1) as u32;
                 let _checked_again = timeout(EXIT_CHECK_INTERVAL, room.acquire_many(reserve)).await;
             }
-            let next = self.next().await;
+            let next = self.next(&mut watch).await;
             let Ok(ExecOutput::Data(_, data)) = &next else { return drop(parts.send((next, None))) };
             let permit = room.clone().acquire_many_owned(data.len() as u32).await.ok();
             if parts.send((next, permit)).is_err() {
@@ -231,9 +258,24 @@ impl ContainerOutput {
     }
 
     /// Returns the next output, or the exit code after the last one.
-    async fn next(&mut self) -> Result<ExecOutput, RuntimeError> {
-        let (file, data) = match self.read().await {
+    async fn next(&mut self, watch: &mut OutputWatch) -> Result<ExecOutput, RuntimeError> {
+        let read = {
+            let mut reading = pin!(self.read());
+            loop {
+                match timeout(output_watch::INTERVAL, &mut reading).await {
+                    Ok(read) => break read,
+                    Err(_) => watch.note(0),
+                }
+            }
+        };
+        // With a terminal, the stream also ends with the input.
+        let is_piped_main = !self.has_terminal && matches!(self.program, AttachedProgram::Main(_));
+        let (file, data) = match read {
             Ok(Some(output)) => output,
+            Ok(None) if watch.is_cut() => return Err(RuntimeError::Failed(DISCARDED.to_owned())),
+            Ok(None) if self.frame.1 > 0 || is_piped_main && watch.is_running() => {
+                return Err(RuntimeError::Unavailable("the connection to Docker broke".to_owned()));
+            }
             // The exit of a container is in the report of its task.
             Ok(None) if matches!(self.program, AttachedProgram::Main(_)) => return Ok(ExecOutput::Exited(0)),
             Ok(None) => return self.exit_code().await.map(ExecOutput::Exited),
@@ -241,6 +283,7 @@ impl ContainerOutput {
                 return Err(RuntimeError::Unavailable(format!("the connection to Docker broke: {error}")));
             }
         };
+        watch.note(data.len());
         if !data.starts_with(errors::EXEC_FAILED.as_bytes()) || !self.guard.has_failed_to_start().await? {
             return Ok(ExecOutput::Data(file, data));
         }

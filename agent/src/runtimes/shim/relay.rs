@@ -18,6 +18,7 @@ use super::output::BUFFER_BYTES;
 use super::supervise::{answer, close_output, detach};
 use super::{READY, refusal, refused};
 use crate::options::ShimCommand;
+use crate::runtimes::output_watch::{self, OutputWatch};
 use crate::runtimes::process::PROCESS_NAME;
 use crate::sandbox::spool::{SpoolEnd, SpoolWriter};
 use crate::task::RuntimeError;
@@ -81,7 +82,7 @@ impl RelaySpec {
         if !matches!(status.split(' ').nth(1), Some("101" | "200")) {
             return Err(io::Error::other(format!("Docker responded with {status:?}")));
         }
-        engine.get_ref().set_read_timeout(None)?;
+        engine.get_ref().set_read_timeout(Some(output_watch::INTERVAL))?;
         Ok(engine)
     }
 }
@@ -99,12 +100,15 @@ pub(super) fn run(file: &Path) {
     };
     answer(READY);
     close_output();
-    let (mut container, mut buffer) = (ContainerWatch::new(spec.container), vec![0; BUFFER_BYTES]);
+    let (mut container, mut buffer) = (OutputWatch::new(Some(spec.container)), vec![0; BUFFER_BYTES]);
     while spool.is_open() {
         // Docker discards the output that it still holds two seconds after a container has exited, so only a running container
         // may be kept waiting.
-        match engine.read(&mut buffer) {
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+        let read = engine.read(&mut buffer);
+        container.note(*read.as_ref().unwrap_or(&0));
+        match read {
+            Err(error) if matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
+            Ok(0) if container.is_cut() => spool.end(SpoolEnd::Discarded),
             Ok(0) if !container.is_running() => spool.end(SpoolEnd::Complete),
             Ok(0) | Err(_) => spool.end(SpoolEnd::Interrupted),
             Ok(count) if spec.has_terminal => {
@@ -112,34 +116,5 @@ pub(super) fn run(file: &Path) {
             }
             Ok(count) => spool.write(&buffer[..count], || container.is_running()),
         }
-    }
-}
-
-/// Finds out from the control groups of processes whether a started container still runs. The Engine cannot be asked: it holds the
-/// container's lock while it waits for the output to be read. A container that is not visible from here counts as exited.
-struct ContainerWatch {
-    id: String,
-    /// The directory in `/proc` of the last process that was found.
-    process: Option<PathBuf>,
-    has_exited: bool,
-}
-
-impl ContainerWatch {
-    fn new(id: String) -> Self {
-        Self { id, process: None, has_exited: false }
-    }
-
-    fn is_running(&mut self) -> bool {
-        let is_member = |process: &PathBuf| {
-            let groups = fs::read_to_string(process.join("cgroup")).unwrap_or_default();
-            // Podman's monitor has a group that is named after the container, too.
-            groups.lines().any(|group| group.contains(&self.id) && !group.contains("conmon"))
-        };
-        if !self.has_exited && !self.process.as_ref().is_some_and(is_member) {
-            let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-            self.process = all.map(|entry| entry.path()).find(is_member);
-            self.has_exited = self.process.is_none();
-        }
-        !self.has_exited
     }
 }
