@@ -27,6 +27,7 @@ while IFS=: read -r _ controllers path; do
     [ -n "$controllers" ] || [ ! -d /sys/fs/cgroup/unified ] || hierarchy=/sys/fs/cgroup/unified
     [ ! -e "$hierarchy$path/cgroup.procs" ] || groups="$groups $hierarchy$path/$own"
 done </proc/self/cgroup
+# shellcheck disable=SC2016 # The container runs it.
 init='for mount in $(grep " cgroup " /proc/mounts | cut -d " " -f 2); do mount -o remount,bind,rw $mount; done; exec /sbin/init'
 boot() {
     for group in $groups; do
@@ -45,5 +46,6 @@ status=133
 while [ $status = 133 ]; do
     boot &
     wait $! && status=0 || status=$?
+    # shellcheck disable=SC2086 # It is a list of paths.
     find $groups -depth -type d -delete || true
 done

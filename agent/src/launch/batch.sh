@@ -18,7 +18,7 @@ while :; do
     gantry_passed=$((gantry_passed + 1))
     # The number only grows, so the file needs no truncation, which would make some file systems flush it.
     echo "$gantry_passed" 1<>"$gantry_progress" || exit 0
-    GANTRY_INDEX=$1
-    GANTRY_LINE=$2
+    # shellcheck disable=SC2034 # The command reads them.
+    GANTRY_INDEX=$1 GANTRY_LINE=$2
     shift 2
 done

@@ -12,7 +12,7 @@ openmpi_prepare() {
     # A program of MPICH now fails. Otherwise each of its processes would be a world of its own.
     export PMI_FD=999999
     # The daemons of version 5 never use the loopback interface.
-    [ "$PRTE_MCA_prte_if_include" != lo ] || unset PRTE_MCA_prte_if_include
+    [ "${PRTE_MCA_prte_if_include:-}" != lo ] || unset PRTE_MCA_prte_if_include
     # Version 4 reads the first prefix, and version 5 the second.
     for setting in orte_tmpdir_base="$session" prte_tmpdir_base="$session" if_base_do_not_resolve=1 \
         hwloc_base_binding_policy=none hwloc_default_binding_policy=none plm_rsh_no_tree_spawn=1 plm_ssh_no_tree_spawn=1 \
@@ -34,6 +34,7 @@ openmpi_join() {
 }
 
 openmpi_exec() {
+    # shellcheck disable=SC2016 # It writes a script.
     echo 'file=${0%/*}/${1#instance}; shift; echo "$*" >"$file.new" && mv "$file.new" "$file"' >"$session/save"
     perl -MIO::Socket::INET -e '
         my $server = IO::Socket::INET->new(LocalAddr => "$ENV{GANTRY_MAIN_HOST}:$ENV{GANTRY_MAIN_PORT}", Listen => 128,

@@ -15,7 +15,7 @@ if [ -e /etc/gantry/master.conf ]; then
     echo "master $(setting master name)"
     echo "rpc $(setting master rpc)"
     echo "contact $(setting master join)"
-elif [ -n "$(ls /var/lib/gantry/ /var/lib/private/gantry/ 2>/dev/null | grep -v :)" ]; then
+elif [ -n "$(find /var/lib/gantry/ /var/lib/private/gantry/ -mindepth 1 -maxdepth 1 ! -name '.*' 2>/dev/null)" ]; then
     echo "old-data $(readlink -e /var/lib/gantry || echo /var/lib/private/gantry)"
 fi
 if [ -e /etc/gantry/agent.conf ]; then

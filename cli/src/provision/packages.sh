@@ -2,6 +2,7 @@
 need() { command -v "$1" >/dev/null || echo "$2"; }
 # A package manager that writes to a cut connection would die halfway.
 quietly() { output=$("$@" 2>&1) || { echo "$output" >&2; exit 1; }; }
+# shellcheck disable=SC2046 # `need` prints one word or none.
 if command -v apt-get >/dev/null; then
     export DEBIAN_FRONTEND=noninteractive
     quietly apt-get update

@@ -32,5 +32,5 @@ if rpm -q gantry >/dev/null 2>&1; then rpm -e gantry; fi
 rm -f /usr/local/bin/clusterctl /usr/local/bin/clusterctl.part*
 systemctl daemon-reload
 systemctl reset-failed gantry-dns gantry-master gantry-agent 2>/dev/null || true
-for dir in $data/volumes /var/backups/gantry; do [ ! -e $dir ] || echo $dir; done
+for dir in $data/volumes /var/backups/gantry; do [ ! -e "$dir" ] || echo "$dir"; done
 [ -z "$kept" ] || echo "$kept"

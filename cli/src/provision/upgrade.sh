@@ -1,3 +1,4 @@
+# shellcheck disable=SC3013 # dash, bash and BusyBox all have `-ef`.
 # The steps of an upgrade on one machine. Arguments: its directory, the step, and those of the step. Each can be repeated.
 dir=$1 step=$2 service=$3 level=$4
 unit=gantry-$service.service

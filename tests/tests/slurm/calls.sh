@@ -1,5 +1,6 @@
 #!/bin/bash
 # What workflow tools and people call. Slurm and Gantry must print the same, once the name of the machine is replaced.
+# shellcheck disable=SC2016 # Jobs expand their own variables.
 exec 2>&1
 mkdir work && cd work || exit
 export SBATCH_PARTITION=lab

@@ -1,5 +1,6 @@
 #!/bin/bash
 # Warnings, requeues and refusals.
+# shellcheck disable=SC2016 # Jobs expand their own variables.
 set -eEu
 trap 'echo "line $LINENO: $BASH_COMMAND"; sacct; tail ./*.out' ERR
 export SBATCH_MEM_PER_NODE=128

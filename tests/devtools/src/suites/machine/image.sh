@@ -1,4 +1,5 @@
 # The machine reaches no registry, so this puts its PostgreSQL and BusyBox into /root/image.tar. Its own server stays off.
+# shellcheck disable=SC2086 # The variables are lists of paths.
 systemctl --quiet mask postgresql.service postgresql@.service
 bin=/usr/lib/postgresql/15/bin
 root=$(mktemp -d)
