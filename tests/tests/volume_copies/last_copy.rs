@@ -162,6 +162,9 @@ fn the_good_backup_outlives_a_wipe_and_that_of_another_cluster_is_taken_only_by_
     staging.back_up(target.path())?;
     let refusal = staging.run(&format!("backups restore /db --at {before}")).unwrap_err().to_string();
     assert!(refusal.split_whitespace().collect::<String>().contains("nameitbyitsid"), "{refusal}");
+    let mut enable = staging.cluster.clusterctl(&["backups", "enable", "--detach"])?;
+    let said = enable.arg(target.path()).env("RESTIC_PASSWORD", "password").output()?;
+    assert!(String::from_utf8_lossy(&said.stderr).contains("another cluster has backups"), "{said:?}");
     drop(staging);
 
     db.write("")?;

@@ -77,6 +77,7 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest) -> ApiResult 
             "A bucket's CA needs version 0.6 on all masters: finish the upgrade, or unset RESTIC_CACERT and AWS_CA_BUNDLE",
         ));
     }
+    let mut warning = None;
     if let Some(location) = target {
         let target = BackupTarget {
             location,
@@ -89,9 +90,14 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest) -> ApiResult 
         let set =
             scheduled_backups::set_target(api.cluster.unrestricted(), &mut settings, target, password).await;
         set.map_err(|error| invalid(error.to_string()))?;
+        let repository = RemoteRepository::of(api.cluster.unrestricted(), &settings)?;
+        let (origin, snapshots) = (repository.origin(), repository.snapshots().await?);
+        warning = snapshots.iter().rfind(|snapshot| !snapshot.is_of_cluster(&origin)).map(|other| {
+            format!("another cluster has backups here, the last from {}; they are restored only by id. If it still runs, give each cluster its own target", other.at)
+        });
     }
     changes::execute(api, Command::Backup(BackupCommand::Enable(Box::new(settings)))).await?;
-    show(api)
+    Ok(response::with_warnings(show(api)?, warning.as_slice()))
 }
 
 fn change_rules(settings: &mut BackupSettings, change: &BackupChange) -> Result<(), String> {
