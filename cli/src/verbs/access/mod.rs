@@ -169,9 +169,9 @@ pub async fn secret(master: &MasterClient, output: Output, verb: SecretVerb) -> 
     match verb {
         SecretVerb::Put { name, file } => {
             let value = match &file {
-                Some(file) => {
-                    std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?
-                }
+                Some(file) => std::fs::File::open(file)
+                    .and_then(terminal::read_bounded)
+                    .with_context(|| format!("cannot read {}", file.display()))?,
                 None => terminal::read_hidden(&format!("{name}: ")).context("cannot read the value")?,
             };
             let ends_with_break = is_line_with_break(&value);

@@ -71,9 +71,9 @@ pub async fn send(
 
 fn read(origin: &SecretOrigin) -> anyhow::Result<Vec<u8>> {
     match origin {
-        SecretOrigin::File(path) => {
-            std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
-        }
+        SecretOrigin::File(path) => std::fs::File::open(path)
+            .and_then(crate::output::terminal::read_bounded)
+            .with_context(|| format!("cannot read {}", path.display())),
         SecretOrigin::Text(text) => Ok(text.clone().into_bytes()),
     }
 }
