@@ -73,6 +73,7 @@ pub fn import_busybox(name: &str) -> anyhow::Result<TestImage> {
 #[test]
 fn the_commands_of_the_documentation_run() -> anyhow::Result<()> {
     ensure_programs(&DOCUMENTED_PROGRAMS)?;
+    ensure_programs(&[("jq", "jq")])?;
     let images = [
         ("nginx:1.27", TestImage::serving(80, "nginx")?),
         ("redis:7", TestImage::serving(6379, "redis")?),
