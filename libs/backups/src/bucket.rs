@@ -61,7 +61,7 @@ impl Bucket {
         }
         let path = url.path().trim_matches('/');
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-        let server = url.authority().map_or("", |server| server.as_str());
+        let server = &signed_server(&url);
         let [key_id, secret_key] = keys.map(String::clone);
         let credential = AwsCredential { key_id, secret_key, token: None };
         let requests =
@@ -84,6 +84,12 @@ impl Bucket {
     fn path(&self, path: &str) -> Path {
         format!("{}/{path}", self.prefix).into()
     }
+}
+
+/// Returns the server as signatures spell it, which the `Host` header must match.
+fn signed_server(url: &hyper::Uri) -> String {
+    let default_port = if url.scheme_str() == Some("http") { ":80" } else { ":443" };
+    url.authority().map_or("", |server| server.as_str()).trim_end_matches(default_port).to_lowercase()
 }
 
 fn extra_roots(target: &BackupTarget) -> io::Result<Option<RootCertStore>> {

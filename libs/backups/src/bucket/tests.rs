@@ -94,6 +94,15 @@ fn create(mut target: BackupTarget) -> io::Result<impl Fn() -> Repository> {
 }
 
 #[test]
+fn a_server_is_named_in_lower_case_and_without_its_default_port() {
+    for (url, server) in
+        [("https://NAS:443/b", "nas"), ("http://nas:80/b", "nas"), ("http://nas:443/b", "nas:443")]
+    {
+        assert_eq!(super::signed_server(&url.parse().unwrap()), server);
+    }
+}
+
+#[test]
 fn a_bucket_in_another_region_works() {
     assert_works(&bucket(|head, reply| {
         if !head.contains("/eu-central-1/s3/") {
