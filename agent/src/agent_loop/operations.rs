@@ -697,9 +697,8 @@ async fn make_sandbox(
         disk.volumes().changed.notify_one();
         return Err(RuntimeError::Failed(format!(
             "its persistent volumes are missing: mount their disk or put back {}. Or go on with a mirror or another copy, which \
-             `clusterctl status` offers, or with a backup. If there is none, start empty: clusterctl kill --wipe {}",
-            launch.volumes.display(),
-            launch.task.of_container(0)
+             `clusterctl status` offers, or with a backup. If there is none, /docs/volumes says how to start empty",
+            launch.volumes.display()
         )));
     }
     rights::check_name_services(launch).await?;

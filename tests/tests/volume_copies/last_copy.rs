@@ -108,8 +108,12 @@ fn a_lost_directory_comes_back_from_its_mirror() -> anyhow::Result<()> {
 fn a_wipe_after_a_lost_directory_leaves_the_mirror() -> anyhow::Result<()> {
     let mut db = Database::with_rows("precious")?;
     db.mirror("1h")?;
+    let first = db.cluster.tasks()?[0]["id"].take();
     db.lose_directory()?;
     db.advice("its data is missing")?;
+    wait_for("a later task", || Ok(db.cluster.get("/v1/volumes")?["volumes"][0]["taskId"] != first))?;
+    let outdated = db.run(&format!("kill --wipe {}", first.as_str().context("no task")?));
+    assert!(outdated.unwrap_err().to_string().contains("nothing was deleted"));
     wait_until("the wipe", || {
         let task = db.cluster.get("/v1/volumes")?["volumes"][0]["taskId"].take();
         db.run(&format!("kill --wipe {}", task.as_str().context("no volume")?))

@@ -156,6 +156,14 @@ pub async fn kill(
     if !killed && !wipe && deployment_id.is_none() {
         bail!("there is no task {task}; `clusterctl tasks` lists them");
     }
+    if wipe && !killed {
+        let volumes =
+            master.get_optional::<api::VolumeList>("/v1/volumes").await?.unwrap_or_default().volumes;
+        let mut holders = volumes.iter().flat_map(|volume| volume.task_id.parse::<TaskId>());
+        if let Some(later) = holders.find(|holder| holder.instance == parsed.instance && *holder != parsed) {
+            bail!("nothing was deleted, since its volumes now belong to the task {later}");
+        }
+    }
     if output == Output::Json {
         return print_json(&answer);
     }
