@@ -23,8 +23,8 @@ use script::{Addresses, script};
 const PAGES_AT_ONCE: usize = 6;
 /// Time for all commands of a page.
 const SECONDS_MAX: &str = "300";
-/// Host ports for the tasks of one page.
-const PORTS_PER_PAGE: u16 = 60;
+/// Host ports that the pages share out among their tasks. The kernel gives higher ones to outgoing connections.
+const PORTS: std::ops::Range<u16> = 31_000..32_768;
 
 /// Returns the names of all documents with their texts.
 fn documents() -> anyhow::Result<Vec<(String, String)>> {
@@ -89,12 +89,14 @@ fn the_commands_of_the_documentation_run() -> anyhow::Result<()> {
         pages.retain(|(name, _)| name == "README.md");
         ensure!(pages.len() == 1 && Path::new(&folder).join("clusterctl").is_file(), "nothing to run");
     }
-    let (queue, faults) = (Mutex::new(pages.iter().zip(0..)), Mutex::new(Vec::new()));
+    let share = PORTS.len() / pages.len();
+    let ranges = PORTS.step_by(share).map(|first| format!("{first}-{}", usize::from(first) + share - 1));
+    let (queue, faults) = (Mutex::new(pages.iter().zip(ranges)), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..PAGES_AT_ONCE {
             scope.spawn(|| {
-                while let Some(((name, text), number)) = { queue.lock().unwrap().next() } {
-                    let result = run_page(name, text, number, &images);
+                while let Some(((name, text), ports)) = { queue.lock().unwrap().next() } {
+                    let result = run_page(name, text, ports, &images);
                     faults.lock().unwrap().extend(result.err().map(|fault| format!("{name}: {fault:#}")));
                 }
             });
@@ -115,10 +117,8 @@ fn the_commands_for_several_machines_build_a_cluster() -> anyhow::Result<()> {
 }
 
 /// Runs the blocks of a page. `images` are pairs of an image in the documents and the one that takes its place.
-fn run_page(name: &str, text: &str, number: u16, images: &[(&str, &str)]) -> anyhow::Result<()> {
+fn run_page(name: &str, text: &str, ports: String, images: &[(&str, &str)]) -> anyhow::Result<()> {
     let (programs, scratch) = (programs_dir()?, tempfile::tempdir()?);
-    let first_port = 31_000 + number * PORTS_PER_PAGE;
-    let ports = format!("{first_port}-{}", first_port + PORTS_PER_PAGE - 1);
     let at = Addresses { http: free_address()?, rpc: free_address()?, dns: free_address()?, ports };
     let script = script(name, text, &at, scratch.path(), &programs, images);
     // Pages that start no cluster use this one.
