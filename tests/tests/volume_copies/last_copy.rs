@@ -8,6 +8,8 @@ use harness::cargo::output_of;
 use harness::{Daemon, ProcessCluster, RestClient, wait_for, wait_until};
 use serde_json::json;
 
+use crate::documentation::import_busybox;
+
 /// The app `/db` on `agent-1`, with the volumes `data` and `spool`.
 struct Database {
     daemons: Vec<Daemon>,
@@ -153,6 +155,43 @@ fn a_backup_is_offered_for_a_dead_machine_if_it_is_newer_than_the_mirror() -> an
     db.daemons[1].kill()?;
     db.follow("its machine is not responding")?;
     db.expect_rows("backed up")
+}
+
+#[test]
+fn advice_keeps_the_shared_volumes_of_a_service_together_and_takes_the_newest_of_each() -> anyhow::Result<()>
+{
+    let image = import_busybox(&format!("gantry-test/shell-{}:latest", std::process::id()))?;
+    let (cluster, target) = (ProcessCluster::new()?, tempfile::tempdir()?);
+    let mut db = Database { daemons: cluster.start("docker")?.into(), cluster };
+    let volumes = ["cache", "data", "spool"].map(|name| json!({"name": name, "target": format!("/{name}")}));
+    db.cluster.create_app(&json!({"id": "/db", "cmd": "exec sleep 1000", "cpus": 0.1, "mem": 32,
+        "portDefinitions": [], "taskKillGracePeriodSeconds": 1, "upgradeStrategy": {"minHealthySeconds": 0},
+        "container": {"docker": {"image": image.0}}, "sharedVolumes": volumes, "backupExclude": ["cache"]}))?;
+    let shell = |db: &Database, script: &str| {
+        wait_until(script, || {
+            output_of(&mut db.cluster.clusterctl(&["exec", "/db", "--", "sh", "-c", script])?)
+        })
+    };
+    let mirror = |db: &Database, every: &str| {
+        wait_until("the mirror", || db.run(&format!("volumes mirror /data --every {every} --max-pause 60s")))
+    };
+    shell(&db, "printf old | tee /cache/a /data/a /spool/a")?;
+    db.daemons.push(db.cluster.agent("agent-2", "docker")?);
+    mirror(&db, "1s")?;
+    shell(&db, "rm -f /spool/a")?;
+    db.follow("has become empty")?;
+    assert_eq!(shell(&db, "cat /spool/a")?, "old");
+
+    mirror(&db, "1h")?;
+    shell(&db, "printf new | tee /data/a /spool/a")?;
+    db.back_up(target.path())?;
+    db.daemons[1].kill()?;
+    db.advice("newer than the mirror")?;
+    let problems = db.cluster.get("/v1/status")?["problems"].take();
+    assert!(problems.as_array().into_iter().flatten().any(|it| it["name"] == "/data"), "{problems}");
+    db.follow("newer than the mirror")?;
+    assert_eq!(shell(&db, "cat /cache/a /data/a /spool/a")?, "oldnewnew");
+    Ok(())
 }
 
 #[test]

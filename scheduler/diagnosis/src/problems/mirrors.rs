@@ -36,7 +36,11 @@ fn of_mirrors(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let reason = if is_away { without_source(view, &set)? } else { with_source(view, &set)? };
         let agent =
             claim.copies.mirror.copies().next().filter(|_| !is_away).map_or(&source.id, |copy| &copy.agent);
-        let name = claim.key().owner_id().to_owned();
+        // It is named after the volume that matters most: one that is missing, and one that is worth a backup.
+        let named = set.claims.iter().min_by_key(|claim| {
+            (!view.missing_volumes.contains(&claim.key()), view.state.is_excluded_from_backups(claim))
+        })?;
+        let name = named.key().owner_id().to_owned();
         let problem = Problem::new(
             if matches!(reason, MirrorProblem::Missing(_)) { Severity::Critical } else { Severity::Warning },
             ProblemKind::Volume,

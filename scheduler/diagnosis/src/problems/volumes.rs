@@ -1,6 +1,6 @@
 //! Finds transfers that keep a task stopped or have failed, and copies of volumes that wait for a person.
 
-use state::short_task;
+use state::{State, short_task};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
 use crate::measured::volume_copies::SetAsideCopy;
@@ -57,7 +57,8 @@ fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             _ if first.is_offered => ProblemReason::CopyOffered { copy, host, written_at },
             _ if first.stored.label.writes.is_some() => changed_files(copies, first.owner_name())?,
             _ if let Some(emptied) = first.stored.label.emptied.clone() => {
-                ProblemReason::Emptied { copy, host, emptied, others }
+                let command = command_to_recover(view.state, first, emptied.is_whole);
+                ProblemReason::Emptied { copy, host, names: emptied.names, command, others }
             }
             Some(_) if first.is_former() => ProblemReason::FormerCopy { copy, host, written_at, others },
             _ => ProblemReason::UnknownCopy { copy, host, written_at, others },
@@ -65,6 +66,20 @@ fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let name = first.owner_name().to_owned();
         Some(Problem::new(severity, ProblemKind::Volume, name, ProblemCause::CopySetAside, reason))
     })
+}
+
+/// Returns the command line that brings back the files of a copy. `is_whole`: it has all volumes of its instance.
+fn command_to_recover(state: &State, copy: &SetAsideCopy, is_whole: bool) -> String {
+    let id = copy.id();
+    let fetch = format!("clusterctl volumes backup {id} {id}.tar");
+    match copy.volume.as_ref().and_then(|key| state.volumes.get(key)) {
+        _ if !is_whole => fetch,
+        // `volumes use` would take it away from the volumes that its tasks need on the same machine.
+        Some(claim) if claim.agent != copy.agent && state.mirror_set(claim).claims.len() > 1 => {
+            format!("{fetch} && clusterctl volumes restore {} {id}.tar", short_task(&claim.task))
+        }
+        _ => format!("clusterctl volumes use {id}"),
+    }
 }
 
 fn severity(copy: &SetAsideCopy) -> Severity {

@@ -60,31 +60,26 @@ impl Recovery {
             record.succeeded_at.filter(|at| is_intact && *at > snapshot.taken_at)
         };
         let saved = Vec::from_iter(set.claims.iter().filter(|claim| !state.is_excluded_from_backups(claim)));
-        // Only the mirror has the volumes without a backup. Tasks run after a failover, so just one restore may follow it.
-        let needs_mirror = saved.len() < set.claims.len();
-        let Some(at) =
-            saved.iter().map(newer_backup).min().flatten().filter(|_| !needs_mirror || saved.len() == 1)
-        else {
+        let Some(at) = saved.iter().map(newer_backup).min().flatten() else {
             return Some(Self { commands: vec![failover], host, at: snapshot.taken_at, is_backup: false });
         };
-        let first = match needs_mirror {
+        // Only the mirror has the volumes without a backup.
+        let needs_mirror = saved.len() < set.claims.len();
+        let mut commands = Vec::from_iter(match needs_mirror {
             true => Some(failover),
             false => (is_away && source.presence != Presence::Lost)
                 .then(|| format!("clusterctl agents off {}", source.id)),
-        };
+        });
+        // Tasks run after a failover. Between two restores they would see volumes of different times.
+        let paused = || set.apps().filter(|app| needs_mirror && saved.len() > 1 && app.instances > 0);
+        commands.extend(paused().map(|app| format!("clusterctl scale {} 0", app.id)));
         // The tasks start after the last restore, so none can wait for them.
-        let restore = |claim: &&VolumeClaim| {
-            format!(
-                "clusterctl backups restore {} --to {} --detach",
-                short_task(&claim.task),
-                snapshot.copy.agent
-            )
-        };
-        Some(Self {
-            commands: first.into_iter().chain(saved.iter().map(restore)).collect(),
-            host,
-            at,
-            is_backup: true,
-        })
+        commands.extend(saved.iter().map(|claim| {
+            let volume = short_task(&claim.task);
+            format!("clusterctl backups restore {volume} --to {} --detach", snapshot.copy.agent)
+        }));
+        commands
+            .extend(paused().map(|app| format!("clusterctl scale {} {} --detach", app.id, app.instances)));
+        Some(Self { commands, host, at, is_backup: true })
     }
 }

@@ -255,12 +255,11 @@ pub enum ProblemReason {
     ChangedFiles { copy: String, paths: Vec<String>, others: usize },
     #[error(
         "its volume {} has become empty, and the files that the mirror had are kept on {host}{}; to do: if you need them, run \
-         {}. Otherwise, `clusterctl volumes remove {copy}` deletes them",
-        .emptied.names.join(" and "),
-        more_copies(*.others),
-        if .emptied.is_whole { format!("`clusterctl volumes use {copy}`") } else { format!("`clusterctl volumes backup {copy} {copy}.tar`") }
+         `{command}`. Otherwise, `clusterctl volumes remove {copy}` deletes them",
+        .names.join(" and "),
+        more_copies(*.others)
     )]
-    Emptied { copy: String, host: String, emptied: spec::wire::volume_copies::EmptiedVolumes, others: usize },
+    Emptied { copy: String, host: String, names: Vec<String>, command: String, others: usize },
 }
 
 impl ProblemReason {
