@@ -214,6 +214,9 @@ fn the_good_backup_outlives_a_wipe_and_that_of_another_cluster_is_taken_only_by_
     (0..3).try_for_each(|_| db.run("backups run").map(drop))?;
     db.follow("its backup has shrunk")?;
     db.expect_rows(&rows)?;
+    wait_for("the end of the advice", || {
+        Ok(!db.cluster.get("/v1/status")?.to_string().contains("has shrunk"))
+    })?;
 
     let list = db.run("backups list /db")?;
     let other = list.lines().find(|line| line.contains("other (")).with_context(|| list.clone())?;

@@ -56,8 +56,13 @@ fn reason(view: ClusterView<'_>, backups: &Backups, subject: &BackupSubject) -> 
     }
     let (at, bytes_before) = record.shrunk?;
     let name = match subject {
-        BackupSubject::Volume(key) if key.shared_id().is_none() => {
-            short_task(&view.state.volumes.get(key)?.task)
+        BackupSubject::Volume(key) => {
+            let claim = view.state.volumes.get(key)?;
+            // It has been restored since its last backup. A second restore would undo new writes.
+            if claim.copies.former.iter().any(|former| !former.is_replaced && former.left_at > since) {
+                return None;
+            }
+            claim.shared_id().map_or_else(|| short_task(&claim.task), str::to_owned)
         }
         _ => subject.name().to_owned(),
     };
