@@ -1,6 +1,6 @@
 //! I58: a cluster prunes only its own backups and never the last of a subject, and after its loss no task starts without its data.
-//! I67: the last backup before a wipe is kept and reported for two days.
-//! I68: a volume stays excluded from backups after its apps are removed.
+//! The last backup before a wipe is kept and reported for two days.
+//! A volume stays excluded from backups after its apps are removed.
 //!
 //! These histories run on one state, as those of volumes do. Rounds succeed or fail while days pass, and the cluster is lost and
 //! comes back from its last saved state. The state, the plan and the retention rule are the product's.
