@@ -244,7 +244,7 @@ async fn adopted_once_docker_answers(master: &FakeMaster, dir: &Path, running: &
     let restarted = agent(options);
     let mut peer = master.join(1, 3).await;
     assert_eq!((peer.hello.tasks.len(), peer.hello.tasks[0].state), (1, TaskState::Running));
-    assert_eq!(peer.conditions().await.docker.as_deref(), Some("Docker does not answer within 5 s"));
+    assert_eq!(peer.hello.conditions.docker.as_deref(), Some("Docker does not answer within 5 s"));
     drop(silent);
     std::fs::remove_file(&socket).unwrap();
     symlink("/var/run/docker.sock", &socket).unwrap();

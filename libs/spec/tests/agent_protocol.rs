@@ -108,6 +108,7 @@ fn hello(protocol: u16) -> Hello {
         info,
         tasks: vec![report(TaskState::Running)],
         raft_group: None,
+        conditions: Default::default(),
     }
 }
 

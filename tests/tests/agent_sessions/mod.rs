@@ -300,6 +300,24 @@ async fn containers_wait_while_the_only_docker_does_not_answer() {
 }
 
 #[tokio::test]
+async fn tasks_that_wait_for_the_first_agent_avoid_its_busy_ports() {
+    let (_dir, master) = master(NEVER).await;
+    let app = json!({"id": "/web", "cmd": "serve", "cpus": 0.1, "mem": 32, "portDefinitions": [{"port": 0}]});
+    in_process::store_apps(
+        master.cluster(),
+        spec::app::create(&app, &spec::validation::features::Features::default()),
+    )
+    .await;
+    let mut hello = hello();
+    hello.info.ports = vec![(1000, 2000)];
+    hello.conditions.busy_ports = (1000..=2000).filter(|port| *port != 1234).collect();
+    let _agent = TestAgent::join(&master, hello).await;
+    let state = until(master.cluster(), "the task is placed", |state| !state.tasks.is_empty()).await;
+    assert_eq!(state.tasks.values().next().unwrap().host_ports[..], [1234]);
+    master.stop().await;
+}
+
+#[tokio::test]
 async fn an_agent_that_is_declared_lost_while_connected_registers_again() {
     let (_dir, master) = master(NEVER).await;
     let (mut agent, _) = TestAgent::join_complete(&master, hello()).await;

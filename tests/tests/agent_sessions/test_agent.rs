@@ -101,6 +101,7 @@ pub fn hello() -> Hello {
         },
         tasks: Vec::new(),
         raft_group: None,
+        conditions: Default::default(),
     }
 }
 

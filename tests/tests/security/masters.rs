@@ -479,6 +479,7 @@ pub fn agent_opening() -> anyhow::Result<Vec<u8>> {
         info,
         tasks: Vec::new(),
         raft_group: None,
+        conditions: Default::default(),
     };
     Ok([AGENT, &frame(&AgentMessage::Hello(Box::new(hello)).encode(protocol)?)].concat())
 }

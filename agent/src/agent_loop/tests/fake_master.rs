@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use spec::wire::exec::ExecMessage;
 use spec::wire::{
-    AgentMessage, FRAME_BYTES_MAX, Fence, Hello, MAGIC, MachineConditions, MasterMessage, ResourceUsage,
-    TaskReport, TaskState, Usage, VERSION, Welcome,
+    AgentMessage, FRAME_BYTES_MAX, Fence, Hello, MAGIC, MasterMessage, ResourceUsage, TaskReport, TaskState,
+    Usage, VERSION, Welcome,
 };
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -239,15 +239,6 @@ impl AgentPeer {
         loop {
             if let AgentMessage::Usage(usage) | AgentMessage::UsageChanges(usage) = self.next().await {
                 return usage;
-            }
-        }
-    }
-
-    /// The next conditions of the machine that the agent sends.
-    pub async fn conditions(&mut self) -> MachineConditions {
-        loop {
-            if let AgentMessage::Conditions(conditions) = self.next().await {
-                return conditions;
             }
         }
     }

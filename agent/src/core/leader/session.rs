@@ -228,7 +228,7 @@ impl LeaderSession {
         (self.stage, self.last_reported) = (SessionStage::Opening, reported);
         self.missing_definitions.clear();
         self.removed_volumes.clear();
-        self.sent_conditions = MachineConditions::default();
+        self.sent_conditions.clone_from(&self.conditions);
         let mut hello = Hello {
             protocol: VERSION,
             agent_id: self.identity.agent_id.clone(),
@@ -237,6 +237,7 @@ impl LeaderSession {
             info: self.info.clone(),
             tasks,
             raft_group: self.identity.raft_group,
+            conditions: self.conditions.clone(),
         };
         // A registration that is too large for a frame omits the bodies of readiness responses.
         let size = postcard::experimental::serialized_size(&hello).unwrap_or(usize::MAX);
@@ -670,9 +671,9 @@ mod tests {
         assert!(matches!(leader.next_message(&core), Some(AgentMessage::Reports(_))));
         assert_eq!(leader.next_message(&core), None, "both were said");
         leader.on_disconnected("closed".to_owned(), NOW);
-        leader.on_connected(&core);
+        let hello = leader.on_connected(&core);
+        assert!(matches!(hello, AgentMessage::Hello(hello) if hello.conditions == docker("refused")));
         leader.on_message(welcome(1, 3), &mut core, NOW);
-        assert_eq!(leader.next_message(&core), Some(AgentMessage::Conditions(docker("refused"))));
         leader.set_conditions(MachineConditions::default());
         assert_eq!(leader.next_message(&core), Some(AgentMessage::Conditions(MachineConditions::default())));
     }

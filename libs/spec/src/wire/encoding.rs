@@ -6,7 +6,10 @@ use base::tagged::{Error, UnknownFields, put, put_record, put_records, take, tak
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{AgentMessage, Assignments, Hello, MasterMessage, OpenExec, OpenLog, VERSION_0_3, Welcome};
+use super::{
+    AgentMessage, Assignments, Hello, MachineConditions, MasterMessage, OpenExec, OpenLog, VERSION_0_3,
+    Welcome,
+};
 
 /// Enum indexes of the messages that contain records.
 const HELLO: u32 = 0;
@@ -59,11 +62,12 @@ impl AgentMessage {
 
 impl Hello {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), Error> {
-        let Self { protocol, agent_id, cluster_id, fence, info, tasks, raft_group } = self;
+        let Self { protocol, agent_id, cluster_id, fence, info, tasks, raft_group, conditions } = self;
         put(&(HELLO, protocol, agent_id, cluster_id, fence, FOR_OLD_MASTERS), out)?;
         put_record(info, out)?;
         put_records(tasks, out)?;
-        put(raft_group, out)
+        put(raft_group, out)?;
+        if *conditions == MachineConditions::default() { Ok(()) } else { put_record(conditions, out) }
     }
 
     fn take(mut rest: &[u8]) -> Result<Self, Error> {
@@ -71,14 +75,19 @@ impl Hello {
         let _: [u8; FOR_OLD_MASTERS.len()] = take(&mut rest)?;
         let info = take_record(&mut rest, UnknownFields::Ignore)?;
         let tasks = take_records(&mut rest, UnknownFields::Ignore)?;
-        let raft_group = take_group(protocol, rest)?;
-        Ok(Self { protocol, agent_id, cluster_id, fence, info, tasks, raft_group })
+        let raft_group = take_group(protocol, &mut rest)?;
+        let conditions = if rest.is_empty() {
+            MachineConditions::default()
+        } else {
+            take_record(&mut rest, UnknownFields::Ignore)?
+        };
+        Ok(Self { protocol, agent_id, cluster_id, fence, info, tasks, raft_group, conditions })
     }
 }
 
-/// Reads the group at the end of a message.
-fn take_group(protocol: u16, mut rest: &[u8]) -> Result<Option<Uuid>, Error> {
-    if protocol < VERSION_0_3 || rest.is_empty() { Ok(None) } else { take(&mut rest) }
+/// Reads the group that follows a hello or a welcome.
+fn take_group(protocol: u16, rest: &mut &[u8]) -> Result<Option<Uuid>, Error> {
+    if protocol < VERSION_0_3 || rest.is_empty() { Ok(None) } else { take(rest) }
 }
 
 impl<D> MasterMessage<D> {
@@ -122,7 +131,7 @@ impl<D> MasterMessage<D> {
         match take(&mut rest)? {
             WELCOME => {
                 let welcome: Welcome = take(&mut rest)?;
-                Ok(Self::Welcome(Welcome { raft_group: take_group(protocol, rest)?, ..welcome }))
+                Ok(Self::Welcome(Welcome { raft_group: take_group(protocol, &mut rest)?, ..welcome }))
             }
             ASSIGNMENTS if protocol >= VERSION_0_3 => {
                 let (fence, complete, apps) = take(&mut rest)?;

@@ -31,6 +31,7 @@
 //!   [`MasterMessage::OpenTunnel`], [`AgentMessage::Renew`], [`MasterMessage::Renewed`], [`AgentMessage::Network`] and
 //!   [`MasterMessage::Network`].
 //! * Version 10 added [`AgentMessage::Volumes`].
+//! * Version 11 added [`Hello::conditions`].
 //!
 //! Logs, exec sessions, histories of usage and pre-pulls share the numbers of their streams and the messages that carry
 //! data from the agent.
@@ -203,6 +204,9 @@ pub struct Hello {
     /// The group of masters whose leader had `fence`, if it has said so. Since version 8.
     #[serde(skip)]
     pub raft_group: Option<Uuid>,
+    /// What the leader must know before it places the first task. Since version 11.
+    #[serde(skip)]
+    pub conditions: MachineConditions,
 }
 
 /// A message from the leader to an agent. `D` is the form of definitions: an agent borrows their bytes as

@@ -194,8 +194,16 @@ mod tests {
         let info = fixture::info("a", "rack=r1");
         let (agent_id, cluster_id) = (None, Some(CLUSTER));
         let (tasks, raft_group) = (Vec::new(), Some(GROUP));
-        let mut hello =
-            Hello { protocol: VERSION, agent_id, cluster_id, fence: HERE, info, tasks, raft_group };
+        let mut hello = Hello {
+            protocol: VERSION,
+            agent_id,
+            cluster_id,
+            fence: HERE,
+            info,
+            tasks,
+            raft_group,
+            conditions: Default::default(),
+        };
         change(&mut hello);
         admission_error(&hello, CLUSTER, Some(GROUP), HERE)
     }
@@ -253,7 +261,16 @@ mod tests {
     fn hello_of(protocol: u16, version: &str) -> Hello {
         let info = AgentInfo { version: version.to_owned(), ..fixture::info("a", "") };
         let (tasks, raft_group) = (Vec::new(), None);
-        Hello { protocol, agent_id: None, cluster_id: None, fence: HERE, info, tasks, raft_group }
+        Hello {
+            protocol,
+            agent_id: None,
+            cluster_id: None,
+            fence: HERE,
+            info,
+            tasks,
+            raft_group,
+            conditions: Default::default(),
+        }
     }
 
     #[test]

@@ -323,6 +323,11 @@ impl Connection {
                 if !after.is_zero() {
                     sleep(after).await;
                 }
+                if matches!(*command, state::Command::RegisterAgent { .. })
+                    && self.session().conditions().is_some()
+                {
+                    registration.hold_placement();
+                }
                 server.log_shares.propose(cluster, self.key, *command).await
             }
         };

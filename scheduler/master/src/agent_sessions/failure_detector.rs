@@ -405,6 +405,7 @@ pub(super) async fn run(server: &AgentServer) {
         let mut verdict = detector.check(&cluster.state(), &sessions, cluster.elapsed(), timeout);
         cluster.set_agent_conditions(std::mem::take(&mut verdict.conditions));
         cluster.set_conditions_term(term);
+        registry.release_holds(&sessions.connected);
         let mut leads = cluster.watch_leadership();
         tokio::select! {
             () = carry_out(server, verdict) => {}

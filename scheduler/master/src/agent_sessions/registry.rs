@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use base::ids::{AgentId, KeyId};
 use spec::wire::{AgentInfo, StreamError};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
 
 use super::connection::Connection;
@@ -44,6 +44,8 @@ struct Sessions {
     refusals: BTreeMap<AgentId, (u64, String)>,
     /// When agents were last heard in the sessions that have ended since the failure detector has looked.
     ended: BTreeMap<AgentId, Instant>,
+    /// See [`MasterContext::placement_holds`]. The keys are those of `by_number`.
+    holds: HashMap<u64, watch::Receiver<()>>,
 }
 
 impl SessionRegistry {
@@ -127,6 +129,16 @@ impl SessionRegistry {
         observed
     }
 
+    /// Ends the holds of closed connections, and of those whose agents' conditions are now `published`.
+    pub(super) fn release_holds(&self, published: &BTreeSet<AgentId>) {
+        let Sessions { holds, by_number, .. } = &mut *self.lock();
+        holds.retain(|number, _| {
+            by_number.get(number).is_some_and(|connection| {
+                connection.update(|session| session.agent().is_none_or(|agent| !published.contains(agent)))
+            })
+        });
+    }
+
     /// Calls `notify` for every connection.
     pub(super) fn for_each(&self, notify: impl Fn(&Connection)) {
         self.lock().by_number.values().for_each(|connection| notify(connection));
@@ -189,6 +201,11 @@ pub(super) struct Registration<'a> {
 }
 
 impl Registration<'_> {
+    /// Holds back placement until the failure detector has seen this connection's agent.
+    pub(super) fn hold_placement(&self) {
+        self.registry.lock().holds.insert(self.number, self.registry.cluster.placement_holds.subscribe());
+    }
+
     /// Makes the connection the current session of an agent. An earlier session ends.
     pub(super) fn connect(&self, agent: &AgentId) {
         let mut sessions = self.registry.lock();

@@ -268,6 +268,7 @@ impl AgentSession {
 
     fn admit(&mut self, mut hello: Box<Hello>, master: &MasterView<'_>, now: Instant) {
         self.protocol = hello.protocol;
+        self.set_conditions(std::mem::take(&mut hello.conditions));
         hello.tasks = reports::bounded(std::mem::take(&mut hello.tasks));
         let MasterView { state, leadership, raft_group, .. } = *master;
         if !leadership.leading || state.cluster_id.is_nil() {
@@ -516,8 +517,7 @@ impl AgentSession {
             }
             AgentMessage::Conditions(conditions) => {
                 self.owes_reply = true;
-                let conditions = reports::truncated_conditions(conditions);
-                self.conditions = (conditions != MachineConditions::default()).then(|| Arc::new(conditions));
+                self.set_conditions(conditions);
             }
             AgentMessage::MissingDefinitions(tasks) if self.is_established() => {
                 let room = assignments::DEFINITIONS_MAX - self.definitions_requested.len();
@@ -588,6 +588,11 @@ impl AgentSession {
     /// Returns what the agent has found wrong with its machine, if anything.
     pub fn conditions(&self) -> Option<&Arc<MachineConditions>> {
         self.conditions.as_ref()
+    }
+
+    fn set_conditions(&mut self, conditions: MachineConditions) {
+        let conditions = reports::truncated_conditions(conditions);
+        self.conditions = (conditions != MachineConditions::default()).then(|| Arc::new(conditions));
     }
 
     /// Returns the agent's part in the feed of tables.

@@ -304,6 +304,8 @@ pub struct MasterContext {
     agent_conditions: watch::Sender<Arc<AgentConditions>>,
     /// The last term of this leader for which `agent_conditions` are known.
     conditions_term: watch::Sender<u64>,
+    /// Has a receiver for each agent that may be in the state already, while its conditions are not yet in `agent_conditions`.
+    pub(crate) placement_holds: watch::Sender<()>,
     /// The keys of this master, with which it opens and accepts connections.
     pub tls: MasterTls,
     /// Whether this master is short of memory.
@@ -381,6 +383,7 @@ impl MasterContext {
             dns_metrics: OnceLock::new(),
             agent_conditions: watch::Sender::default(),
             conditions_term: watch::Sender::default(),
+            placement_holds: watch::Sender::default(),
             started: Instant::now(),
         };
         (

@@ -22,6 +22,8 @@ use crate::context::{CommandError, MasterContext, StreamSource};
 
 /// Pause before a command is proposed again after the queue was full.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
+/// How long a decision waits for the conditions of agents that register. A steady stream of them must not stop the loop.
+const HOLD_MAX: Duration = Duration::from_secs(2);
 /// Number of decisions in a row without a command after which the loop pauses for [`IDLE_PAUSE`] after each. Many entries need
 /// nothing of it, and each decision wakes two threads. An entry that does need a command may then wait for that pause.
 const IDLE_DECISIONS_MAX: u32 = 3;
@@ -48,10 +50,12 @@ async fn run_term(cluster: &Arc<MasterContext>, term: u64) {
     let (mut pre_pulls, mut idle_decisions) = (JoinSet::new(), 0_u32);
     let mut usage = UsageFeed::default();
     while take_applied(cluster, &mut entries, &mut control) {
+        let state = cluster.state();
+        let _timed_out = tokio::time::timeout(HOLD_MAX, cluster.placement_holds.closed()).await;
         control.on_conditions(&conditions.borrow_and_update());
         control.on_ingress_backends(cluster.ingress_backends.load_full());
         // In a large cluster a decision takes long, so it must not block other work on the runtime's threads.
-        let (state, now, seed) = (cluster.state(), clock::now(), fastrand::u64(..));
+        let (now, seed) = (clock::now(), fastrand::u64(..));
         control.on_clock_jump(now, jumps.observe(Instant::now(), now));
         let context = cluster.clone();
         let deciding = tokio::task::spawn_blocking(move || {

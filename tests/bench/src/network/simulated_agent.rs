@@ -135,6 +135,7 @@ fn hello(number: u16) -> AgentMessage {
         info,
         tasks: Vec::new(),
         raft_group: None,
+        conditions: Default::default(),
     };
     AgentMessage::Hello(Box::new(hello))
 }

@@ -91,7 +91,16 @@ impl TestLeader {
 fn hello(agent: Option<&str>, tasks: Vec<TaskReport>) -> AgentMessage {
     let (agent_id, info) = (agent.map(AgentId::new), fixture::info("a", ""));
     let (protocol, fence) = (VERSION, Fence::default());
-    let hello = Hello { protocol, agent_id, cluster_id: None, fence, info, tasks, raft_group: None };
+    let hello = Hello {
+        protocol,
+        agent_id,
+        cluster_id: None,
+        fence,
+        info,
+        tasks,
+        raft_group: None,
+        conditions: Default::default(),
+    };
     AgentMessage::Hello(Box::new(hello))
 }
 
