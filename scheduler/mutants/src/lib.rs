@@ -113,6 +113,8 @@ pub enum Mutant {
     StaleRows,
     /// An app's route stays in the tables when the API gets its host.
     SharedApiHost,
+    /// The labels of an app are served once its Traefik is removed.
+    ForgetTraefik,
     /// The routes of an app are not derived again when its maintenance begins or ends.
     StaleMaintenance,
     /// A release records only the apps that its change names.

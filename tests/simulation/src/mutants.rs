@@ -75,6 +75,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::StaleRows), 30),
     (SimMutant::Master(MasterMutant::StaleMaintenance), 30),
     (SimMutant::Master(MasterMutant::SharedApiHost), 30),
+    (SimMutant::Master(MasterMutant::ForgetTraefik), 30),
     (SimMutant::Master(MasterMutant::PartialRelease), 5),
     (SimMutant::Master(MasterMutant::ExpireExisting), 5),
     (SimMutant::Master(MasterMutant::IgnoreRenewal), 5),

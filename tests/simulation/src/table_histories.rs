@@ -1,6 +1,6 @@
 //! I50: no address or subnet is given twice. I51: a backend that is replaced is not killed while a connected ingress lists it.
 //! I61: an ingress that is up to date closes exactly the routes of the apps that are under maintenance.
-//! I62: no ingress gives the host of the API to an app.
+//! I62: no ingress gives the host of the API to an app, or serves an app that was deployed behind a Traefik.
 //! I52: the sum of the updates that an agent has got is the table that is derived from the whole state.
 //!
 //! The state, the control loop, the leader's feed and the agents' replicas are the product's. They run on one state, with slow
@@ -88,6 +88,9 @@ impl TableHistory {
             let received = session.receive(self.scope);
             expected.map_or(Ok(()), |state| check_maintenance(&session.routes, &state))?;
             received.map_err(|text| ("I52", text))?;
+            if session.routes.routes.iter().any(|route| route.hosts == ["admin.test"]) {
+                return Err(("I62", "an ingress serves admin.test".to_owned()));
+            }
             if let [api, others @ ..] = &session.routes.routes[..]
                 && api.app == state::API_ROUTE
                 && let Some(other) = others.iter().find(|other| other.hosts == api.hosts)
@@ -144,6 +147,7 @@ impl TableHistory {
                 let page = self.rng.bool().then(|| page.into());
                 self.apply(Command::SetIngressPage { id, kind: routes::PageKind::Maintenance, page });
             }
+            90..93 => self.toggle_traefik(),
             40 => self.change_leader(),
             41 => self.apply(Command::Network(NetworkCommand::Disable)),
             42..46 => self.enable_network(),
@@ -197,6 +201,21 @@ impl TableHistory {
         }
         let app = spec::app::create(&document, &Features::default()).expect("a valid definition");
         let change = Deploy { force: true, ..self.cluster.change(vec![app]) };
+        self.apply(Command::Deploy(change));
+    }
+
+    /// Deploys a Traefik with an app behind it, or removes the Traefik alone.
+    fn toggle_traefik(&mut self) {
+        let app = |path| {
+            let document = json!({"id": path, "cmd": "serve", "instances": 0, "portDefinitions": [{"port": 0}],
+                "labels": {"traefik.http.routers.a.rule": "Host(`admin.test`)"}});
+            spec::app::create(&document, &Features::default()).expect("a valid definition")
+        };
+        let (put, remove) = match self.cluster.state.app(&id("/c/traefik")) {
+            None => (vec![app("/c/admin"), app("/c/traefik")], Vec::new()),
+            Some(_) => (Vec::new(), vec![id("/c/traefik")]),
+        };
+        let change = Deploy { remove, force: true, ..self.cluster.change(put) };
         self.apply(Command::Deploy(change));
     }
 

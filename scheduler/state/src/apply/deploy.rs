@@ -145,11 +145,18 @@ impl ApplyContext<'_> {
             .map(|changed| &changed.app.id)
             .chain(&removed)
             .for_each(|app| self.keep_backup_exclusions(app));
+        let put = changed.iter().map(|changed| (&changed.app.id, Some(&*changed.app)));
+        let behind_traefik = self.state.behind_traefik(put.chain(removed.iter().map(|app| (app, None))));
         for changed in changed.iter().filter(|changed| changed.kind != ChangeKind::Unchanged) {
             self.put_app(changed);
         }
         for app in &removed {
             self.remove_app(app);
+        }
+        for (app, is_behind) in behind_traefik {
+            if let Some(entry) = self.entry_mut(&app) {
+                entry.was_behind_traefik = is_behind;
+            }
         }
         self.put_groups(groups);
         for (name, member) in apply_set.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)))

@@ -62,6 +62,8 @@ pub struct AppEntry {
     pub evictions: Vector<Arc<Eviction>>,
     /// The latest decisions of the autoscaler, the oldest first.
     pub scale_decisions: Arc<[ScaleDecision]>,
+    /// A Traefik that has since been changed or removed covered its labels, and may have been all that protected them.
+    pub(crate) was_behind_traefik: bool,
     /// Derived: how many tasks the app has, by kind.
     pub task_summary: TaskSummary,
     /// Derived: the tasks per attribute value, for constraints that depend on them.
@@ -93,6 +95,7 @@ impl AppEntry {
             restarts: 0,
             evictions: Vector::new(),
             scale_decisions: Arc::default(),
+            was_behind_traefik: false,
             task_summary: TaskSummary::default(),
             unsettled: UnsettledTasks::default(),
         }

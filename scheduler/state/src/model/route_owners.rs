@@ -10,8 +10,9 @@ use std::sync::Arc;
 use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
+use mutants::Mutant;
 use spec::app::App;
-use spec::app::routing::{AppRoute, AppRouting, RouteOrigin, TraefikReach};
+use spec::app::routing::{AppRoute, AppRouting, RouteOrigin, TRAEFIK_LABEL, TraefikReach};
 
 use super::{Access, FeatureLevel, State};
 
@@ -110,11 +111,41 @@ impl State {
         })
     }
 
-    /// Whether an app has routers in its labels that are not served only because a Traefik in the cluster may serve them.
+    /// Whether an app has routers in its labels that are not served only because a Traefik in the cluster covers them, or has.
     pub fn leaves_labels_to_traefik(&self, app: &App) -> bool {
         let is_router = |route: &AppRoute| route.origin == RouteOrigin::Traefik && !route.options.is_private;
         self.routing.routes_of(&app.id).iter().any(is_router)
-            && self.routing.traefiks.values().any(|traefik| traefik.covers(app))
+            && !app.labels.contains_key(TRAEFIK_LABEL)
+            && (self.app(&app.id).is_some_and(|entry| entry.was_behind_traefik)
+                || self.routing.traefiks.values().any(|traefik| traefik.covers(app)))
+    }
+
+    /// Returns the apps that are behind a Traefik before a deployment puts or removes apps, and whether they still count as that
+    /// afterwards. Only the label hands them to the load balancer: neither the Traefik's removal does, nor a change of its reach.
+    pub(crate) fn behind_traefik<'a>(
+        &self,
+        changes: impl Iterator<Item = (&'a AppId, Option<&'a App>)>,
+    ) -> Vec<(AppId, bool)> {
+        let traefiks = &self.routing.traefiks;
+        if traefiks.is_empty()
+            || !self.feature_level().since_0_6()
+            || mutants::is_enabled(Mutant::ForgetTraefik)
+        {
+            return Vec::new();
+        }
+        let changes = BTreeMap::from_iter(changes);
+        let affected: Vec<&AppId> = match traefiks.keys().any(|id| changes.contains_key(id)) {
+            true => self.routing.apps().collect(),
+            false => changes.keys().copied().collect(),
+        };
+        let label = |id: &AppId| changes.get(id).copied()??.labels.get(TRAEFIK_LABEL).map(String::as_str);
+        let verdict = |id: &AppId| {
+            let app =
+                self.app(id).map(|entry| &entry.app).filter(|app| self.leaves_labels_to_traefik(app))?;
+            let covering = traefiks.iter().filter(|(_, reach)| reach.covers(app));
+            Some((id.clone(), covering.map(|(traefik, _)| label(traefik) != Some("serve")).max()?))
+        };
+        affected.into_iter().filter_map(verdict).collect()
     }
 
     /// Returns the routes of an app that are meant for the load balancer.

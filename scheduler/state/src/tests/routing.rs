@@ -425,6 +425,33 @@ fn labels_are_left_to_a_traefik_of_the_same_group_or_segment_also_in_data_of_0_5
 }
 
 #[test]
+fn an_app_stays_private_without_its_traefik_until_a_label_says_otherwise() {
+    let web = |segment| on_segment("/shop/web", "nginx", segment, json!({}));
+    let proxy = |image| on_segment("/edge/proxy", image, "front", Value::Null);
+    let serving = |mut app: spec::app::App| {
+        app.labels.insert("gantry.traefik".into(), "serve".into());
+        app
+    };
+    for (put, remove, handover) in [
+        (vec![], vec![id("/edge/proxy")], web("front")),
+        (vec![proxy("caddy")], vec![], web("front")),
+        (vec![web("other")], vec![], web("other")),
+        (vec![proxy("traefik:v3")], vec![], proxy("traefik:v3")),
+    ] {
+        let mut test = TestState::new(0);
+        let mut is_served_after = |put, remove| {
+            let change = crate::Deploy { remove, force: true, ..test.change(put) };
+            test.run(crate::Command::Deploy(change));
+            assert_eq!(State::restore(test.state.snapshot()).as_ref(), Ok(&test.state));
+            target(&test.state, "/").is_some()
+        };
+        assert!(!is_served_after(vec![web("front"), proxy("traefik:v2")], vec![]));
+        assert!(!is_served_after(put, remove));
+        assert!(is_served_after(vec![serving(handover)], vec![]));
+    }
+}
+
+#[test]
 fn a_private_router_is_not_served_and_leaves_its_address_to_a_public_one() {
     let mut test = TestState::new(0);
     for (path, entry_point, expected) in

@@ -78,8 +78,8 @@ pub fn app_status(
     let mut warnings: Vec<String> = misleading_parts(app).iter().map(warning_text).collect();
     if state.leaves_labels_to_traefik(app) {
         warnings.push(format!(
-            "its Traefik labels are left to the Traefik that runs in the cluster, and the load balancer serves them to everyone once that \
-             is removed. The label {TRAEFIK_LABEL}=ignore prevents that, and {TRAEFIK_LABEL}=serve serves them now"
+            "its Traefik labels are left to the Traefik that runs or ran in the cluster. To have the load balancer serve them to everyone, \
+             add the label {TRAEFIK_LABEL}=serve. To keep them private without this warning, add {TRAEFIK_LABEL}=ignore"
         ));
     }
     warnings.extend(shared.into_iter().take(WARNINGS_MAX));

@@ -280,6 +280,8 @@ pub(super) struct AppRecord {
     pub(super) claimed_at: ClaimTimes,
     #[serde(skip)]
     pub(super) scale_decisions: Vec<ScaleDecision>,
+    #[serde(skip)]
+    pub(super) was_behind_traefik: bool,
 }
 
 base::tagged_fields!(AppRecord {
@@ -306,6 +308,7 @@ base::tagged_fields!(AppRecord {
     31 evictions = Vector::new();
     32 claimed_at = ClaimTimes::new();
     33 scale_decisions = Vec::new();
+    34 was_behind_traefik = false;
 });
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -736,6 +739,7 @@ impl AppRecord {
             claimed_at: if format.since_0_4() { claimed_at } else { ClaimTimes::new() },
             evictions: entry.evictions.clone(),
             scale_decisions: entry.scale_decisions.to_vec(),
+            was_behind_traefik: entry.was_behind_traefik && format.since_0_6(),
         }
     }
 }

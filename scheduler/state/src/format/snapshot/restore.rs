@@ -293,6 +293,7 @@ fn entry(record: AppRecord) -> Result<AppEntry, SnapshotError> {
         restarts: record.restarts,
         evictions: record.evictions,
         scale_decisions: record.scale_decisions.into(),
+        was_behind_traefik: record.was_behind_traefik,
         ..AppEntry::new(current)
     })
 }
