@@ -3,19 +3,17 @@
 
 pub mod in_process;
 pub mod machines;
-pub mod ssh_machines;
 pub mod system_resolver;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Mutex;
 
 use anyhow::{Context, bail, ensure};
+pub use faults::machines::{SshMachines, start_engine};
 use faults::namespace;
-use harness::cargo::run_command;
-use harness::{Daemon, docker, http, programs_dir};
+use harness::{docker, http, programs_dir};
 use serde_json::Value;
 
 /// Size of a [`noise_block`]. A write of this size to a pipe is atomic.
@@ -101,14 +99,18 @@ pub fn in_namespace(body: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::R
     Ok(())
 }
 
-/// Starts an Engine inside the namespaces of a test, at the usual path of its socket.
-pub fn start_engine(scratch: &Path) -> anyhow::Result<Daemon> {
-    run_command(Command::new("ip").args(["link", "set", "lo", "up"]))?;
-    // Hides the socket and the pid files of the machine's own Engine.
-    run_command(Command::new("mount").args(["-t", "tmpfs", "gantry-engine", "/run"]))?;
-    let mut command = Command::new("dockerd");
-    command.arg("--data-root").arg(scratch.join("engine"));
-    let mut engine = Daemon::start(&mut command, &scratch.join("engine.log"))?;
-    engine.wait_until("the Engine", || docker::ping().map_err(anyhow::Error::msg))?;
-    Ok(engine)
+/// Runs a test in namespaces with so many Debian machines. `m3` accepts SSH only from `m1`.
+pub fn on_ssh_machines(
+    count: u8,
+    body: impl FnOnce(&SshMachines) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    SshMachines::download()?;
+    in_namespace(|scratch| {
+        let machines = SshMachines::boot(count, &programs_dir()?.join("clusterctl"), scratch)?;
+        if count >= 3 {
+            machines.shell("printf 'Host m3\nProxyJump m1\n' >>.ssh/config")?;
+            machines.on("m3", "iptables -A INPUT -p tcp --dport 22 ! -s 10.99.0.10 -j REJECT")?;
+        }
+        body(&machines)
+    })
 }

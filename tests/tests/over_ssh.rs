@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use gantry_tests::ssh_machines::SshMachines;
+use gantry_tests::{SshMachines, on_ssh_machines};
 use harness::wait_until;
 use serde_json::{Value, json};
 
@@ -47,7 +47,7 @@ fn listed(machines: &SshMachines, verb: &str, key: &str) -> anyhow::Result<Vec<S
 #[test]
 fn bare_machines_serve_a_project_after_three_commands_and_uninstall_leaves_the_volumes() -> anyhow::Result<()>
 {
-    SshMachines::test(4, |machines| {
+    on_ssh_machines(4, |machines| {
         fs::write(machines.home.join("compose.yaml"), PROJECT)?;
         machines.shell(
             "mkdir image; cp $(which busybox) image; printf 'FROM scratch\nCOPY busybox /' >image/Dockerfile",
@@ -96,7 +96,7 @@ fn bare_machines_serve_a_project_after_three_commands_and_uninstall_leaves_the_v
 
 #[test]
 fn init_checks_all_machines_first_and_continues_after_a_cut_at_each_step() -> anyhow::Result<()> {
-    SshMachines::test(3, |machines| {
+    on_ssh_machines(3, |machines| {
         let init = format!("clusterctl init {ALL}");
         assert_fails(machines, "clusterctl init ssh://m1 'ssh://m2;true'", "write an SSH address");
         assert_fails(machines, "clusterctl init ssh://m1 ssh://guest@m2", "sudo needs no password");
@@ -230,7 +230,7 @@ fn assert_all_run(machines: &SshMachines, file: &str) -> anyhow::Result<()> {
 
 #[test]
 fn a_failed_an_undone_and_a_finished_upgrade_lose_no_write_and_fail_no_request() -> anyhow::Result<()> {
-    SshMachines::test(3, |machines| {
+    on_ssh_machines(3, |machines| {
         install_by_hand(machines)?;
         deploy_site(machines, "before")?;
         let tasks = listed(machines, "tasks", "id")?;
@@ -279,7 +279,7 @@ fn a_failed_an_undone_and_a_finished_upgrade_lose_no_write_and_fail_no_request()
 
 #[test]
 fn an_upgrade_continues_after_a_cut_at_each_step() -> anyhow::Result<()> {
-    SshMachines::test(3, |machines| {
+    on_ssh_machines(3, |machines| {
         install_by_hand(machines)?;
         machines.shell(&format!("clusterctl context add prod {ALL}"))?;
         let cuts = machines.repeat_with_cuts("clusterctl upgrade")?;

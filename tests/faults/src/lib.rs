@@ -5,6 +5,7 @@ mod cluster;
 pub mod history;
 pub mod injection;
 pub mod load;
+pub mod machines;
 
 pub use cluster::{
     copy_logs, namespace, netns_cluster, network, prepare_cluster, rest, start_cluster, start_processes,

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use gantry_tests::ssh_machines::SshMachines;
+use gantry_tests::{SshMachines, on_ssh_machines};
 
 use super::*;
 
@@ -28,7 +28,7 @@ volumes:
 
 #[test]
 fn a_cluster_without_a_public_api_is_used_rebalanced_and_rebooted() -> anyhow::Result<()> {
-    SshMachines::test(3, |machines| {
+    on_ssh_machines(3, |machines| {
         fs::write(machines.home.join("compose.yaml"), PROJECT)?;
         machines.shell(
             "iptables -A OUTPUT -p tcp --dport 5050:5052 -j REJECT

@@ -1,7 +1,7 @@
 //! `docs/rest-api.md` and the READMEs of the examples, on three machines from `init`.
 
 use anyhow::{Context, ensure};
-use gantry_tests::ssh_machines::SshMachines;
+use gantry_tests::{SshMachines, on_ssh_machines};
 use harness::cargo::{self, Profile, root};
 use harness::packages::ensure_programs;
 use harness::{programs_dir, wait_until};
@@ -36,7 +36,7 @@ fn posted_apps_resolve_everywhere_and_the_examples_run_as_written() -> anyhow::R
     if !examples.iter().all(|name| programs.join(name).exists()) {
         cargo::build(&examples, Profile::Dev)?;
     }
-    SshMachines::test(3, |machines| {
+    on_ssh_machines(3, |machines| {
         // The laptop has a checkout in which the examples are built.
         machines.write_program("bin/cargo", "#!/bin/sh")?;
         machines.shell(&format!("mkdir -p {PROGRAMS}; ln -s '{}/examples' .", root().display()))?;

@@ -212,6 +212,9 @@ fn install(part: Option<TestPart>, is_full: bool) -> anyhow::Result<()> {
     if docker::ping().is_err() {
         programs.extend(docker::PROGRAMS);
     }
+    if matches!(part, None | Some(TestPart::Rust)) {
+        others.push(Box::new(|| faults::machines::SshMachines::download().map(drop)));
+    }
     if has_clients {
         programs.extend(dns_clients::PROGRAMS);
         programs.extend(ui_test::PROGRAMS);

@@ -1,25 +1,19 @@
-//! `cargo xtask walkthrough`: runs the commands of `docs/cluster.md`, each on its machine: a network namespace with files of
-//! its own. So the page cannot contain a command that does not work.
-//!
-//! A line `On 10.0.0.N:` names the machine of the block after it. systemd does not run in a namespace: a script starts what
-//! the units say, without their restrictions.
+//! `cargo xtask walkthrough`: runs the commands of `docs/cluster.md`, each on its Debian machine. So the page cannot contain a
+//! command that does not work. A line `On 10.0.0.N:` names the machine of the block after it.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use faults::machines::SshMachines;
 use faults::namespace;
 use faults::netns_cluster::DNS;
-use faults::network::{BridgeNetwork, NetworkNode};
+use faults::network::NetworkNode;
 use harness::cargo::{self, Profile};
-use harness::{packages, stop};
-
-use crate::suites::DOCUMENTED_PROGRAMS;
+use harness::stop;
 
 const PAGE: &str = "docs/cluster.md";
 /// Maximum time for all commands of the page.
@@ -29,8 +23,9 @@ const STRANGER_REQUESTS: [(&str, &str); 4] =
     [("http", "/ping"), ("https", "/ping"), ("http", "/v2/apps"), ("https", "/v2/apps")];
 /// What the addresses of the page begin with. The number of the machine follows.
 const ADDRESSES: &str = "10.0.0.";
-/// Names of the machines, in the order of their addresses. Each runs an agent, and those with `m` also a master.
-const MACHINES: [&str; 4] = ["m1", "m2", "m3", "a1"];
+/// Each machine runs an agent, and the first ones also a master.
+const MACHINES: u8 = 4;
+const MASTERS: usize = 3;
 /// What tokens begin with, or what is printed before a value, and what stands for it in the page.
 const VALUES: [(&str, &str); 4] = [
     ("gantry-master-", "MASTER_TOKEN"),
@@ -38,25 +33,6 @@ const VALUES: [(&str, &str); 4] = [
     ("gantry-access-", "ACCESS_TOKEN"),
     ("fingerprint ", "FINGERPRINT"),
 ];
-
-/// Gives a machine files of its own, says when these are there, and keeps them until this script is killed.
-const MACHINE: &str = r#"
-set -e
-mount -t tmpfs gantry "$0"
-for dir in /etc /var/lib /usr/local /root; do
-    mkdir -p "$0$dir/new" "$0$dir/work"
-    mount -t overlay -o "lowerdir=$dir,upperdir=$0$dir/new,workdir=$0$dir/work" gantry "$dir"
-done
-mkdir -p /usr/local/bin
-cp "$1/clusterctl" "$1/systemctl" /usr/local/bin
-mount -t tmpfs gantry /run
-mount -t tmpfs gantry /tmp
-echo ready
-exec sleep infinity
-"#;
-
-/// Stands for `systemctl`.
-const SYSTEMCTL: &str = include_str!("systemctl.sh");
 
 /// Checks the result on the first machine, and that a second `init` changes nothing there.
 const AFTERWARDS: &str = r#"
@@ -82,7 +58,7 @@ pub struct WalkthroughArgs {
 /// Builds `clusterctl` and runs the page in namespaces.
 pub fn run(args: &WalkthroughArgs) -> anyhow::Result<ExitCode> {
     let Some(scratch) = namespace::current_scratch() else {
-        packages::ensure_programs(&DOCUMENTED_PROGRAMS)?;
+        SshMachines::download()?;
         if !args.short {
             cargo::build(&["clusterctl"], args.profile)?;
         }
@@ -92,15 +68,22 @@ pub fn run(args: &WalkthroughArgs) -> anyhow::Result<ExitCode> {
     };
     namespace::initialize()?;
     let page = fs::read_to_string(cargo::root().join(PAGE)).with_context(|| format!("cannot read {PAGE}"))?;
-    let mut machines = Machines::new(&scratch, &cargo::programs_dir(args.profile))?;
+    let machines =
+        SshMachines::boot(MACHINES, &cargo::programs_dir(args.profile).join("clusterctl"), &scratch)?;
+    for name in &machines.names {
+        machines.shell(&format!(
+            "machine {name} run 'install /dev/stdin /usr/local/bin/clusterctl' <bin/clusterctl"
+        ))?;
+    }
+    let mut reader = PageReader { machines, values: Default::default() };
     let (blocks, began) = (blocks(&page), Instant::now());
     for block in &blocks {
         ensure!(!stop::requested(), "interrupted");
-        machines.run(block)?;
+        reader.run(block)?;
     }
     let took = began.elapsed();
-    machines.run(&Block { machine: NetworkNode(0), script: AFTERWARDS.to_owned() })?;
-    machines.check_as_stranger()?;
+    reader.run(&Block { machine: NetworkNode(0), script: AFTERWARDS.to_owned() })?;
+    reader.check_as_stranger()?;
     println!("all {} blocks of {PAGE} have worked, in {} s", blocks.len(), took.as_secs());
     ensure!(args.short || took <= TIME_MAX, "that is more than {} s", TIME_MAX.as_secs());
     Ok(ExitCode::SUCCESS)
@@ -157,58 +140,28 @@ fn printed<'a>(text: &'a str, start: &str) -> Option<&'a str> {
     word.strip_prefix(start).filter(|_| start.ends_with(' ')).unwrap_or(word).split_whitespace().next()
 }
 
-struct Machines {
-    network: BridgeNetwork,
-    /// A process on each machine that keeps its files.
-    keepers: Vec<Child>,
+/// Follows the page as its reader would.
+struct PageReader {
+    machines: SshMachines,
     /// The latest value of each kind.
     values: [Option<String>; 4],
 }
 
-impl Machines {
-    fn new(scratch: &Path, programs: &Path) -> anyhow::Result<Self> {
-        let tools = scratch.join("tools");
-        fs::create_dir_all(&tools)?;
-        fs::copy(programs.join("clusterctl"), tools.join("clusterctl")).context("clusterctl is not built")?;
-        fs::write(tools.join("systemctl"), SYSTEMCTL)?;
-        fs::set_permissions(tools.join("systemctl"), fs::Permissions::from_mode(0o755))?;
-        let network = BridgeNetwork::new(MACHINES.map(str::to_owned).to_vec())?;
-        let mut machines = Self { network, keepers: Vec::new(), values: Default::default() };
-        for node in machines.network.nodes() {
-            let files = scratch.join(machines.network.name(node));
-            fs::create_dir_all(&files)?;
-            let mut command = machines.network.command(node, Path::new("unshare"));
-            command.args(["--mount", "sh", "-c", MACHINE]).arg(files).arg(&tools).stdout(Stdio::piped());
-            let mut keeper = command.spawn().context("cannot run unshare")?;
-            let mut ready = [0; 6];
-            let output = keeper.stdout.as_mut().context("no output")?;
-            std::io::Read::read_exact(output, &mut ready).context("a machine has no files of its own")?;
-            machines.keepers.push(keeper);
-        }
-        Ok(machines)
-    }
-
+impl PageReader {
     /// Runs a block on its machine, and takes note of the values that it prints.
     fn run(&mut self, block: &Block) -> anyhow::Result<()> {
-        let script = self.with_values(&block.script)?;
-        println!("\n{}$ {}", self.network.name(block.machine), script);
-        let keeper = self.keepers[usize::from(block.machine.0)].id().to_string();
-        let mut command = Command::new("nsenter");
-        command.args(["--target", &keeper, "--mount", "--net", "--", "sh", "-e", "-c", &script]);
-        command.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin").current_dir("/");
-        // The machine has files of its own there.
-        command.env("HOME", "/root").env_remove("XDG_CONFIG_HOME");
-        let output = command.stderr(Stdio::inherit()).output().context("cannot run nsenter")?;
-        let text = String::from_utf8_lossy(&output.stdout);
+        let (name, script) =
+            (&self.machines.names[usize::from(block.machine.0)], self.with_values(&block.script)?);
+        println!("\n{name}$ {script}");
+        let logs = || self.machines.on(name, "journalctl --lines 30 --unit 'gantry-*'").unwrap_or_default();
+        let text = self
+            .machines
+            .on(name, &script)
+            .with_context(|| format!("a block of {PAGE} has failed:\n{}", logs()))?;
         print!("{text}");
         for ((start, _), value) in VALUES.iter().zip(&mut self.values) {
             *value = printed(&text, start).map(str::to_owned).or(value.take());
         }
-        ensure!(
-            output.status.success(),
-            "a block of {PAGE} has failed; logs of the services:\n{}",
-            self.logs()
-        );
         Ok(())
     }
 
@@ -221,10 +174,8 @@ impl Machines {
             STRANGER_REQUESTS.map(|(scheme, path)| format!("{scheme:>7}:{path:9}")).concat()
         );
         let mut pings = 0;
-        for (node, keeper) in self.network.nodes().into_iter().zip(&self.keepers) {
-            let read = |table| fs::read_to_string(format!("/proc/{}/net/{table}", keeper.id()));
-            // Without IPv6 there is no second table.
-            let tables = read("tcp")? + &read("tcp6").unwrap_or_default();
+        for (node, name) in (0..MACHINES).map(NetworkNode).zip(&self.machines.names) {
+            let tables = self.machines.on(name, "cat /proc/net/tcp*")?;
             for port in listening(&tables).collect::<BTreeSet<u16>>() {
                 let address = SocketAddr::from((node.ip(), port));
                 let mut answers = [0; 4];
@@ -241,8 +192,7 @@ impl Machines {
                 pings += usize::from(answers[..2] == [200, 200]);
             }
         }
-        let masters = MACHINES.iter().filter(|name| name.starts_with('m')).count();
-        ensure!(pings == masters, "{pings} of {masters} masters answer /ping");
+        ensure!(pings == MASTERS, "{pings} of {MASTERS} masters answer /ping");
         Ok(())
     }
 
@@ -255,32 +205,10 @@ impl Machines {
                 script = script.replace(placeholder, value);
             }
         }
-        for node in self.network.nodes() {
+        for node in (0..MACHINES).map(NetworkNode) {
             script = script.replace(&format!("{ADDRESSES}{}", node.0 + 1), &node.ip().to_string());
         }
         Ok(script)
-    }
-
-    /// Returns the last lines of the log of each service.
-    fn logs(&self) -> String {
-        let folders =
-            self.keepers.iter().map(|keeper| PathBuf::from(format!("/proc/{}/root/run", keeper.id())));
-        let files = folders.flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path());
-        let tails = files.filter(|path| path.extension().is_some_and(|end| end == "log")).filter_map(|log| {
-            let text = fs::read_to_string(log).ok()?;
-            let lines: Vec<&str> = text.lines().rev().take(10).collect();
-            Some(lines.into_iter().rev().collect::<Vec<_>>().join("\n"))
-        });
-        tails.collect::<Vec<_>>().join("\n\n")
-    }
-}
-
-impl Drop for Machines {
-    fn drop(&mut self) {
-        for keeper in &mut self.keepers {
-            let _ = keeper.kill();
-            let _ = keeper.wait();
-        }
     }
 }
 

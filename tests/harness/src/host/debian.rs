@@ -12,8 +12,13 @@ use crate::packages;
 /// Returns a tar archive of Debian 12 with these comma-separated packages. It is downloaded unless an earlier run has done
 /// that, so call this before entering a namespace without a network.
 pub fn system(packages: &str) -> anyhow::Result<PathBuf> {
+    system_of("bookworm", packages)
+}
+
+/// The same for any release of Debian, by its code name.
+pub fn system_of(suite: &str, packages: &str) -> anyhow::Result<PathBuf> {
     let folder = cargo::root().join("target/debian-systems");
-    let archive = folder.join(format!("{}.tar", packages.replace(',', "+")));
+    let archive = folder.join(format!("{suite}+{}.tar", packages.replace(',', "+")));
     if archive.exists() {
         return Ok(archive);
     }
@@ -30,7 +35,7 @@ pub fn system(packages: &str) -> anyhow::Result<PathBuf> {
     command.args(settings.lines().map(|setting| format!("--aptopt={setting}")));
     command.args(["--variant=essential", "--dpkgopt=path-exclude=/usr/share/doc/*"]);
     command.arg("--dpkgopt=path-exclude=/usr/share/locale/*").arg(format!("--include={packages}"));
-    output_of(command.arg("bookworm").arg(&partial).arg(mirror))?;
+    output_of(command.arg(suite).arg(&partial).arg(mirror))?;
     fs::rename(partial, &archive)?;
     Ok(archive)
 }

@@ -1,19 +1,23 @@
-//! Bare Debian machines with systemd, OpenSSH and Docker, in containers. The test is the laptop, with an Engine of its own.
+//! Bare Debian 13 machines with systemd, cgroup v2, OpenSSH and Docker, in containers. The caller is the laptop, with an Engine of
+//! its own. Its program `machine` is their hardware: it cuts their power, and breaks their disks and cables.
 //!
-//! `root` and `ann`, who has sudo and a talkative shell, can administer them; `guest` can't. `m3` accepts SSH only from `m1`.
+//! `root` and `ann`, who has sudo and a talkative shell, can administer them; `guest` can't.
 
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-use faults::network::{BridgeNetwork, NetworkNode};
 use harness::cargo::{self, output_of, run_command};
-use harness::{Daemon, debian, docker, packages, programs_dir};
+use harness::{Daemon, debian, docker, packages};
 
-const PACKAGES: &str =
-    "systemd-sysv,systemd-resolved,dbus,openssh-server,sudo,docker.io,nftables,iproute2,procps,curl";
+const PACKAGES: &str = "systemd-sysv,systemd-resolved,dbus,openssh-server,sudo,docker.io,docker-cli,ufw,nftables,iproute2,procps,curl";
+/// The laptop is on both networks, and is the machines' router to nowhere.
+const LAPTOP: &str = r#"mkdir bin .ssh; ssh-keygen -q -t ed25519 -N '' -f key; echo "* $(cat key.pub)" >known
+    iptables -P FORWARD ACCEPT
+    ip link add hub up address 02:67:61:6e:00:01 type bridge; ip address add 10.99.0.1/24 dev hub
+    ip link add public up address 02:67:61:6e:01:01 type bridge; ip address add 198.51.100.1/24 dev public"#;
 /// Stands before `ssh`, whose path replaces `@SSH@`. While `cuts` exists, it kills the connection of each new script as that starts.
 const SSH: &str = r#"#!/bin/bash
 echo "$*" >>"$HOME/ssh.log"
@@ -24,70 +28,49 @@ cut=$HOME/cuts/$(echo "${*%admin-??????}" | md5sum | cut -c -32)
 grep -q -e '--- gantry ---' "$cut"; kill -KILL $! 2>/dev/null; exit 255
 "#;
 
-/// The machines `m1`, `m2` and so on, at 10.99.0.10 and the following addresses.
+/// The machines `m1`, `m2` and so on. Their private addresses begin at 10.99.0.10, and their public ones at 198.51.100.10.
 pub struct SshMachines {
     /// The laptop's home and working directory.
     pub home: PathBuf,
-    containers: Vec<Daemon>,
+    /// Their host names.
+    pub names: Vec<String>,
     _engine: Daemon,
 }
 
 impl SshMachines {
-    /// Runs a test in namespaces with so many machines.
-    pub fn test(count: u8, body: impl FnOnce(&Self) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    /// Installs what machines need, and returns their unpacked system. The first call needs a network, which namespaces lack.
+    pub fn download() -> anyhow::Result<PathBuf> {
+        packages::ensure_programs(&docker::PROGRAMS)?;
         packages::ensure_programs(&[
             ("systemd-nspawn", "systemd-container"),
             ("ssh", "openssh-client"),
             ("curl", "curl"),
             ("busybox", "busybox-static"),
+            ("xfs_io", "xfsprogs"),
+            ("mkfs.ext4", "e2fsprogs"),
+            ("pgrep", "procps"),
         ])?;
-        let system = unpacked_system()?;
-        crate::in_namespace(|scratch| body(&Self::boot(count, &system, scratch)?))
+        unpacked_system()
     }
 
-    fn boot(count: u8, system: &Path, home: &Path) -> anyhow::Result<Self> {
-        let engine = crate::start_engine(home)?;
-        run_command(Command::new("iptables").args(["-P", "FORWARD", "ACCEPT"]))?;
-        let network = BridgeNetwork::new((1..=count).map(|number| format!("m{number}")).collect())?;
-        let mut all = Self { home: home.to_owned(), containers: Vec::new(), _engine: engine };
-        all.shell("mkdir bin .ssh; ssh-keygen -q -t ed25519 -N '' -f key; echo \"* $(cat key.pub)\" >known")?;
+    /// Boots machines in a [fault namespace](crate::namespace). The laptop gets `program` as its `clusterctl`.
+    pub fn boot(count: u8, program: &Path, home: &Path) -> anyhow::Result<Self> {
+        let names = Vec::from_iter((1..=count).map(|number| format!("m{number}")));
+        let all = Self { home: home.to_owned(), names, _engine: super::start_engine(home)? };
+        all.shell(LAPTOP)?;
+        symlink(Self::download()?, home.join("system"))?;
         let ssh = docker::which("ssh").context("ssh is missing")?;
         all.write_program("bin/ssh", &SSH.replace("@SSH@", &ssh.to_string_lossy()))?;
-        let mut config = format!(
-            "IdentityFile {0}/key\nUserKnownHostsFile {0}/known\nBatchMode yes\nHost m3\nProxyJump m1\n",
-            home.display()
-        );
-        for node in network.nodes() {
-            let name = network.name(node);
-            config += &format!("Host {name}\nHostName {}\n", node.ip());
-            // `ip netns exec` would hide the control groups.
-            let mut command = Command::new("nsenter");
-            command.args([&format!("--net=/run/netns/{name}"), "unshare", "--mount", "sh", "-c"]);
-            command.args([include_str!("ssh_machine.sh"), "sh", name]).args([
-                system,
-                &home.join(name),
-                &home.join("key"),
-            ]);
-            all.containers.push(Daemon::start(&mut command, &home.join(format!("{name}.log")))?);
+        all.write_program("bin/machine", include_str!("machine.sh"))?;
+        let mut config =
+            format!("IdentityFile {0}/key\nUserKnownHostsFile {0}/known\nBatchMode yes\n", home.display());
+        for (name, number) in all.names.iter().zip(10..) {
+            config += &format!("Host {name}\nHostName 10.99.0.{number}\n");
+            all.shell(&format!("machine {name} new; machine {name} on"))?;
         }
         fs::write(home.join(".ssh/config"), config)?;
         // This is also the binary that is uploaded.
-        run_command(
-            Command::new("strip")
-                .arg(programs_dir()?.join("clusterctl"))
-                .arg("-o")
-                .arg(home.join("bin/clusterctl")),
-        )?;
-        for (node, container) in network.nodes().into_iter().zip(&all.containers) {
-            harness::wait_until("the boot", || all.on(network.name(node), "docker version"))
-                .with_context(|| container.last_lines())?;
-        }
-        if count >= 3 {
-            all.on(
-                "m3",
-                &format!("iptables -A INPUT -p tcp --dport 22 ! -s {} -j REJECT", NetworkNode(0).ip()),
-            )?;
-        }
+        run_command(Command::new("strip").arg(program).arg("-o").arg(home.join("bin/clusterctl")))?;
         Ok(all)
     }
 
@@ -139,17 +122,20 @@ impl SshMachines {
 
 impl Drop for SshMachines {
     fn drop(&mut self) {
-        // Unlike a kill, this removes their control groups.
-        for container in &mut self.containers {
-            let _ = container.stop();
+        // Unlike the end of the namespace, this removes their control groups.
+        for name in &self.names {
+            let _ = self.shell(&format!("machine {name} off"));
         }
     }
 }
 
 fn unpacked_system() -> anyhow::Result<PathBuf> {
+    fs::create_dir_all(cargo::root().join("target"))?;
     let turn = File::create(cargo::root().join("target/ssh-machines.lock"))?;
     turn.lock()?;
-    let archive = debian::system(PACKAGES)?;
+    let assemble = || debian::system_of("trixie", PACKAGES);
+    packages::download(|| assemble().map(drop))?;
+    let archive = assemble()?;
     let system = archive.with_extension("");
     if !system.exists() {
         let partial = archive.with_extension("partial");
