@@ -155,13 +155,21 @@ fn read_metrics(address: SocketAddr) -> anyhow::Result<String> {
     Ok(http::tcp_within(address, rest::TIMEOUT, "GET", "/metrics/prometheus", &[])?.body)
 }
 
-/// As in an upgrade, but with one program. `cargo xtask upgrade` does it with two.
 #[test]
 fn replacing_each_process_loses_no_write_and_no_task() -> anyhow::Result<()> {
+    replace_each_process(programs_dir()?.join("clusterctl"))
+}
+
+#[test]
+fn an_upgrade_from_the_last_release_loses_no_write_and_no_task() -> anyhow::Result<()> {
+    replace_each_process(harness::last_release()?)
+}
+
+fn replace_each_process(old_program: std::path::PathBuf) -> anyhow::Result<()> {
     in_namespace(|scratch| {
         let program = programs_dir()?.join("clusterctl");
         let options = UpgradeArgs {
-            old_program: program.clone(),
+            old_program: Some(old_program),
             from_dir: None,
             tasks: 4,
             gap_max: f64::INFINITY,

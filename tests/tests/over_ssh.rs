@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use gantry_tests::{SshMachines, on_ssh_machines};
-use harness::wait_until;
+use harness::{last_release, wait_until};
 use serde_json::{Value, json};
 
 const ALL: &str = "ssh://m1 ssh://ann@m2 ssh://m3:22";
@@ -133,10 +133,9 @@ fn init_checks_all_machines_first_and_continues_after_a_cut_at_each_step() -> an
     })
 }
 
-/// Installs the release in `GANTRY_OLD_PROGRAM`, or else a build of this one with another hash. `old` is its client on the laptop.
+/// Installs the last release. `old` is its client on the laptop.
 fn install_by_hand(machines: &SshMachines) -> anyhow::Result<()> {
-    let old = std::env::var("GANTRY_OLD_PROGRAM").unwrap_or_else(|_| "bin/clusterctl".to_owned());
-    machines.shell(&format!("strip '{old}' -o old; echo >>old"))?;
+    machines.shell(&format!("strip '{}' -o old", last_release()?.display()))?;
     machines.shell(
         "for name in m1 m2 m3; do ssh $name install /dev/stdin /usr/local/bin/clusterctl <old; done",
     )?;
@@ -230,6 +229,7 @@ fn assert_all_run(machines: &SshMachines, file: &str) -> anyhow::Result<()> {
 
 #[test]
 fn a_failed_an_undone_and_a_finished_upgrade_lose_no_write_and_fail_no_request() -> anyhow::Result<()> {
+    last_release()?;
     on_ssh_machines(3, |machines| {
         install_by_hand(machines)?;
         deploy_site(machines, "before")?;
@@ -279,6 +279,7 @@ fn a_failed_an_undone_and_a_finished_upgrade_lose_no_write_and_fail_no_request()
 
 #[test]
 fn an_upgrade_continues_after_a_cut_at_each_step() -> anyhow::Result<()> {
+    last_release()?;
     on_ssh_machines(3, |machines| {
         install_by_hand(machines)?;
         machines.shell(&format!("clusterctl context add prod {ALL}"))?;

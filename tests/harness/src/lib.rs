@@ -26,6 +26,7 @@ pub use host::daemon::{
     Daemon, MasterAddresses, add_agent_args, add_master_args, free_address, join_addresses,
 };
 pub use host::engine_relay::{EngineRelay, RelayMode};
+pub use host::last_release::last_release;
 pub use host::net_namespace::NetNamespace;
 pub use host::small_disk::SmallDisk;
 pub use host::virtual_machine::{MachineOptions, VirtualMachine};

@@ -27,9 +27,9 @@ const WRITES_IN_TURN: u64 = 500;
 /// Options of `cargo xtask upgrade`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct UpgradeArgs {
-    /// The old `clusterctl`, with which the cluster begins.
+    /// The old `clusterctl`, with which the cluster begins. By default, that of the last release.
     #[arg(value_name = "OLD-PROGRAM")]
-    pub old_program: PathBuf,
+    pub old_program: Option<PathBuf>,
     /// Begin with the data of an earlier run. Each run leaves its data in target/xtask/upgrade: a directory for each
     /// master (m1, m2, m3) and agent (a1, a2).
     #[arg(long, value_name = "DIR")]
@@ -45,8 +45,16 @@ pub struct UpgradeArgs {
     pub profile: Profile,
 }
 
+impl UpgradeArgs {
+    fn old_program(&self) -> anyhow::Result<PathBuf> {
+        self.old_program.clone().map_or_else(harness::last_release, Ok)
+    }
+}
+
 /// Runs the command. Fails if a promise was broken.
 pub fn run(options: &UpgradeArgs) -> anyhow::Result<ExitCode> {
+    // It cannot be built inside the namespace.
+    options.old_program()?;
     namespace::run_command(&["clusterctl"], options.profile, |programs, scratch| {
         upgrade_cluster(options, &programs.join("clusterctl"), scratch)
     })
@@ -56,7 +64,7 @@ pub fn run(options: &UpgradeArgs) -> anyhow::Result<ExitCode> {
 pub fn upgrade_cluster(options: &UpgradeArgs, new_program: &Path, scratch: &Path) -> anyhow::Result<()> {
     // The copies keep a later build from replacing the programs during the run.
     let [old, new] = ["clusterctl-old", "clusterctl-new"].map(|name| scratch.join(name));
-    for (from, to) in [(&*options.old_program, &old), (new_program, &new)] {
+    for (from, to) in [(&*options.old_program()?, &old), (new_program, &new)] {
         std::fs::copy(from, to).with_context(|| format!("cannot copy {}", from.display()))?;
     }
     let mut cluster = NetnsCluster::new(old, scratch, 3, 2)?;

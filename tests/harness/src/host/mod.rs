@@ -5,6 +5,7 @@ pub mod daemon;
 pub mod debian;
 pub mod docker;
 pub mod engine_relay;
+pub mod last_release;
 pub mod net_namespace;
 pub mod packages;
 pub mod process_memory;
