@@ -24,6 +24,7 @@ Commands:
   ui-test         Use the web UI with a browser. Installs what it needs if run as root on Debian
   examples        Run the systems in examples/, kill something in each, and check the results. Needs root
   bench           Run a benchmark and print its results
+  drill           Run a shop on three machines while things go wrong, and follow Gantry's advice. Needs root
   faults          Kill, stop and isolate masters and agents, and check that nothing is lost. Needs root
   load            Count the failed requests of HTTP clients during upgrades, drains and losses. Needs root
   crash-loops     Run apps that fail again and again beside good ones on a small disk. Needs root

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use devtools::clients::ui_test;
 use devtools::suites::{self, current_docker, fuzz, machine, walkthrough};
-use devtools::{examples, reference, release};
+use devtools::{drill, examples, reference, release};
 use faults::alerts;
 use faults::injection::{self, upgrade};
 use faults::load::{self, crash_loops};
@@ -17,6 +17,7 @@ enum XtaskCommand {
     Test(suites::TestArgs),
     CurrentDocker(current_docker::CurrentDockerArgs),
     Docs,
+    Drill(drill::DrillArgs),
     UiTest(ui_test::UiTestArgs),
     Examples(examples::ExamplesArgs),
     Faults(injection::FaultsArgs),
@@ -36,6 +37,7 @@ fn main() -> ExitCode {
         XtaskCommand::Test(test) => suites::run(&test),
         XtaskCommand::CurrentDocker(docker) => current_docker::run(&docker),
         XtaskCommand::Docs => reference::run(),
+        XtaskCommand::Drill(drill) => drill::run(&drill),
         XtaskCommand::UiTest(test) => ui_test::run(&test),
         XtaskCommand::Examples(examples) => examples::run(&examples),
         XtaskCommand::Faults(faults) => injection::run(&faults),

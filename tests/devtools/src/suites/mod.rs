@@ -28,7 +28,7 @@ pub struct TestArgs {
     /// Run only this part.
     #[arg(value_enum)]
     part: Option<TestPart>,
-    /// Also run the long and timing-sensitive tests, those of the benchmarks, the part `install`, and `cargo xtask machine`.
+    /// Also run the long and timing-sensitive tests, those of the benchmarks, the part `install`, ten minutes of the drill, and `cargo xtask machine`.
     #[arg(long)]
     full: bool,
     /// Use the programs as they are. Only a build of all packages together makes those that the tests need.
@@ -141,6 +141,14 @@ impl TestArgs {
         ];
         if self.full {
             parts.push(phase("installed binaries", || self.run_installed()));
+            parts.push(phase("drill", || {
+                let program = cargo::programs_dir(Profile::Dev).join("clusterctl");
+                run_command(
+                    Command::new(cargo::own_program())
+                        .args(["drill", "--minutes=10", "--program"])
+                        .arg(program),
+                )
+            }));
             parts.push(phase("virtual machine", || machine::check(&machine::MachineArgs::default())));
         }
         side_by_side::run_in_turn(parts)

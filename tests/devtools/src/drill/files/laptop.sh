@@ -1,0 +1,25 @@
+# Prepares the laptop, once. Arguments: the checkout of Gantry, word2vec, a Debian system with PostgreSQL, and the port of the bucket.
+set -e
+# It is outside the private network.
+ip address flush dev hub
+sed -i 's/10\.99\.0\./198.51.100./' .ssh/config
+sysctl -qw net.ipv4.conf.public.route_localnet=1
+iptables -t nat -A PREROUTING -d 198.51.100.1 -p tcp --dport 9000 -j DNAT --to "127.0.0.1:$4"
+
+mkdir debian word2vec
+tar --numeric-owner -xf "$3" -C debian
+chroot debian sh -ec "$(cat "$1/tests/devtools/src/suites/machine/image.sh")"
+docker import -c 'ENV PATH=/bin:/usr/lib/postgresql/15/bin' debian/root/image.tar postgres-and-busybox
+docker build -q -t postgres:15 postgres
+docker save -o postgres.tar postgres:15
+cp debian/bin/busybox shop/app
+rm -r debian
+
+strip "$2" -o word2vec/word2vec
+cp "$1/examples/word2vec/Dockerfile" word2vec
+docker build -q -t gantry/word2vec word2vec
+word2vec/word2vec corpus >text8
+# All machines share the host's processors, so the training mostly pauses.
+for role in scheduler server worker; do
+    jq '.cpus = 0.1 | .env.PAUSE = "10"' "$1/examples/word2vec/sw2v$role.json" >sw2v$role.json
+done

@@ -1,0 +1,175 @@
+//! The steps of the drill: what people do, and what happens to them. Each is a few shell commands on the laptop.
+//!
+//! The commands run in the shop's checkout. `{it}` is the machine that the round is about, `{other}` another member, `{db}` the
+//! database's machine, `{not-db}` another member, and `{spare}` the machine outside the cluster.
+
+/// What a command changes in the drill's records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    None,
+    /// Deploys the next version of the code. `{versions}` has its number, and those of the key and the password.
+    Release(Secrets),
+    Rollback,
+    Down,
+    Up,
+    Backup,
+    /// Gives up the writes since the last backup.
+    Restore,
+    /// Concerns particular machines. Nobody repeats it after one has died.
+    Machines,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Secrets {
+    Unchanged,
+    New,
+    /// The key of a colleague's checkout, which the usual one doesn't get.
+    Foreign,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Line {
+    pub command: &'static str,
+    pub effect: Effect,
+    /// Must succeed once the command has. It asks the machines, not Gantry.
+    pub proof: &'static str,
+    /// Whether failing is right. Other commands are repeated once the cluster has recovered.
+    pub must_fail: bool,
+}
+
+pub(super) const fn line(command: &'static str, effect: Effect) -> Line {
+    Line { command, effect, proof: "true", must_fail: false }
+}
+
+const fn on_machines(command: &'static str, proof: &'static str) -> Line {
+    Line { proof, ..line(command, Effect::Machines) }
+}
+
+/// Something that people do.
+#[derive(Debug)]
+pub(super) struct Action {
+    pub name: &'static str,
+    pub lines: &'static [Line],
+    /// What they do next, once the shop works again or no advice is left.
+    pub then: &'static [Line],
+}
+
+const fn action(name: &'static str, lines: &'static [Line], then: &'static [Line]) -> Action {
+    Action { name, lines, then }
+}
+
+const UP: &str = "edit good {versions} && clusterctl compose up --build";
+pub(super) const RELEASE: Line = line(UP, Effect::Release(Secrets::New));
+const FIX: Line = line(UP, Effect::Release(Secrets::Unchanged));
+const CRASHING: Line =
+    Line { command: "edit crashing {versions} && clusterctl compose up --build", must_fail: true, ..RELEASE };
+const WRONG: Line = Line { command: "edit wrong {versions} && clusterctl compose up --build", ..FIX };
+const FOREIGN: Line = line(
+    "cp -rT . ../colleague && cd ../colleague && edit good {versions} && clusterctl compose up --build",
+    Effect::Release(Secrets::Foreign),
+);
+pub(super) const BACKUP: Line = line("clusterctl backups run", Effect::Backup);
+const RESTORE: Line = line(
+    "sleep 5; for volume in data wal spool; do clusterctl backups restore /shop/$volume; done",
+    Effect::Restore,
+);
+const DOWN: Line = Line { proof: "! visit '/?parts' -f", ..line("clusterctl compose down", Effect::Down) };
+const REOPEN: Line = line("clusterctl compose up", Effect::Up);
+const MOVE: Line =
+    on_machines("clusterctl volumes move /shop/data --to {not-db}", "! machine {db} run 'pgrep postgres'");
+const DRAIN: Line = on_machines(
+    "clusterctl agents drain {it} --move-volumes --deadline 90s",
+    "! machine {it} run 'docker ps -q | grep .'",
+);
+const REBOOT: Line = on_machines(
+    "machine {it} run 'touch /run/not-rebooted'; clusterctl reboot {it} --force --yes",
+    "! machine {it} run 'test -e /run/not-rebooted'",
+);
+pub(super) const JOIN: Line =
+    on_machines("clusterctl join ssh://root@{spare}", "! machine {spare} run '! pgrep clusterctl'");
+const UNINSTALL: Line =
+    on_machines("clusterctl uninstall --yes ssh://root@{it}", "! machine {it} run 'pgrep clusterctl'");
+const UPGRADE: Line = Line {
+    proof: "! machine {other} run '! cmp - /proc/$(systemctl show --value -p MainPID gantry-agent)/exe' <~/new",
+    ..line("~/new upgrade; ln -sf ~/new ~/bin/clusterctl", Effect::None)
+};
+
+pub(super) static ACTIONS: [Action; 14] = [
+    action("release", &[RELEASE], &[]),
+    action("move", &[MOVE], &[]),
+    action("rollback", &[RELEASE, line("clusterctl compose rollback", Effect::Rollback)], &[]),
+    action("reboot", &[REBOOT], &[]),
+    action("backup", &[BACKUP], &[]),
+    action("crashing-release", &[CRASHING], &[FIX]),
+    action("drain", &[DRAIN], &[on_machines("clusterctl agents resume {it}", "true")]),
+    action("down-up", &[DOWN, REOPEN], &[]),
+    action(
+        "join",
+        &[JOIN],
+        &[on_machines(
+            "clusterctl agents drain {spare} --move-volumes --deadline 90s && clusterctl uninstall --yes ssh://root@{spare}",
+            "true",
+        )],
+    ),
+    action("wrong-release", &[WRONG], &[FIX]),
+    action("restore", &[BACKUP, RESTORE], &[]),
+    action("other-checkout", &[FOREIGN], &[FIX]),
+    action("replace", &[JOIN, DRAIN, UNINSTALL], &[]),
+    // A round with this step begins with a cluster of the last release.
+    action("upgrade", &[UPGRADE], &[]),
+];
+
+/// A `down` that deletes the data, to show that rule 1 can fail. No seed picks it.
+pub(super) static PLANTED_BUG: Action =
+    action("planted-bug", &[Line { command: "clusterctl compose down -v", ..DOWN }, REOPEN], &[]);
+
+/// Something that happens to people.
+#[derive(Debug)]
+pub(super) struct Mishap {
+    pub name: &'static str,
+    pub begin: &'static str,
+    pub end: Ending,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// This command ends it after a while.
+    Command(&'static str),
+    /// It is over at once.
+    None,
+    /// The machine is beyond repair, and the spare takes its place.
+    Replacement,
+}
+
+const fn mishap(name: &'static str, begin: &'static str, end: Ending) -> Mishap {
+    Mishap { name, begin, end }
+}
+
+pub(super) static MISHAPS: [Mishap; 10] = [
+    mishap("power-cut", "machine {it} off", Ending::Command("machine {it} on")),
+    mishap("docker-restart", "machine {it} run 'systemctl restart docker'", Ending::None),
+    mishap("partition", "machine {it} unplug", Ending::Command("machine {it} plug")),
+    mishap(
+        "lost-directory",
+        "machine {it} run 'mv /var/lib/gantry-agent/volumes /var/lib/lost; rm -rf /var/lib/lost'",
+        Ending::None,
+    ),
+    mishap(
+        "absent-bucket",
+        "iptables -I INPUT -i public -d 127.0.0.1 -j REJECT",
+        Ending::Command("iptables -D INPUT -i public -d 127.0.0.1 -j REJECT"),
+    ),
+    mishap("dead-machine", "machine {it} off", Ending::Replacement),
+    mishap(
+        "full-disk",
+        "machine {it} run 'cd /var/lib; for size in 1G 64M 4M 256K 4K; do while fallocate -l $size $(mktemp junk.XXXXXX); do :; done; done'",
+        Ending::Command("machine {it} on; machine {it} run 'rm -f /var/lib/junk.*'"),
+    ),
+    mishap(
+        "blackout",
+        "for name in m1 m2 m3 m4; do machine $name off & done; wait",
+        Ending::Command("for name in m1 m2 m3 m4; do machine $name on; done"),
+    ),
+    mishap("slow-disk", "machine {it} limit-disk 4", Ending::Command("machine {it} limit-disk 0")),
+    mishap("dead-disk", "machine {it} break-disk", Ending::Replacement),
+];
