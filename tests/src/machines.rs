@@ -11,22 +11,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use faults::machines::LightMachine;
 use faults::network::{BridgeNetwork, NetworkNode};
 use harness::cargo::run_command;
 use harness::{
-    Daemon, MasterAddresses, RestClient, add_agent_args, add_master_args, join_addresses, programs_dir, stop,
-    wait_for, wait_until,
+    Daemon, MasterAddresses, RestClient, add_agent_args, add_master_args, join_addresses, programs_dir,
+    wait_until,
 };
 
 use crate::docker_request;
 
 /// Host names of the machines.
 pub const MACHINES: [&str; 3] = ["m1", "m2", "m3"];
-/// Where each machine has its disk.
-const DISK: &str = "/run/disk";
-/// Makes the mounts of a machine, and keeps its namespace. The arguments are its disk, [`DISK`] and the scratch directory.
-const MOUNTS: &str = r#"mount -t tmpfs -o mode=755 machine /run && mkdir "$1" && mount --bind "$0" "$1" &&
-    mount -t tmpfs machine "$2" && mount --make-rshared / && touch "$1/is-mounted" && exec sleep infinity"#;
+const DISK: &str = LightMachine::DISK;
 
 /// One machine. Its programs are killed when it is dropped.
 pub struct TestMachine {
@@ -41,39 +38,25 @@ pub struct TestMachine {
     /// Its agent, likewise.
     pub agent: Option<Daemon>,
     engine: Option<Daemon>,
-    /// Keeps the namespaces.
-    holder: Daemon,
+    host: LightMachine,
 }
 
 impl TestMachine {
     fn new(network: &BridgeNetwork, node: NetworkNode, scratch: &Path) -> anyhow::Result<Self> {
         let name = network.name(node).to_owned();
         let disk = scratch.join("disks").join(&name);
-        fs::create_dir_all(&disk)?;
-        let mut command = network.command(node, Path::new("unshare"));
-        command
-            .args(["--mount", "--propagation", "private", "sh", "-c", MOUNTS])
-            .arg(&disk)
-            .arg(DISK)
-            .arg(scratch);
-        let mut holder = Daemon::start(&mut command, &disk.with_extension("log"))?;
-        holder.wait_until("the mounts of a machine", || Ok(fs::metadata(disk.join("is-mounted"))?))?;
-        Ok(Self { name, ip: node.ip(), disk, master: None, agent: None, engine: None, holder })
+        let host = LightMachine::new(network, node).with_disk(&disk, scratch)?;
+        Ok(Self { name, ip: node.ip(), disk, master: None, agent: None, engine: None, host })
     }
 
     /// Returns a command that runs a program on this machine.
     pub fn command(&self, program: impl AsRef<Path>) -> Command {
-        let mut command = Command::new("nsenter");
-        command
-            .args(["--target", &self.holder.pid().to_string(), "--net", "--mount", "--"])
-            .arg(program.as_ref());
-        command.env_remove("DOCKER_HOST");
-        command
+        self.host.command(program)
     }
 
     /// Returns the socket of its Engine, as the test reaches it.
     pub fn docker_socket(&self) -> PathBuf {
-        format!("/proc/{}/root/run/docker.sock", self.holder.pid()).into()
+        self.host.root().join("run/docker.sock")
     }
 
     /// Returns the addresses of its master.
@@ -128,15 +111,7 @@ impl TestMachine {
             self.remove_containers()?;
             engine.stop()?;
         }
-        let network_of = |pid: u32| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
-        let Some(own) = network_of(self.holder.pid()) else { return Ok(()) };
-        wait_for("the end of a machine's processes", || {
-            let pids =
-                fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-            let left: Vec<u32> = pids.filter(|pid| network_of(*pid).as_ref() == Some(&own)).collect();
-            left.iter().for_each(|pid| stop::send_signal(*pid, rustix::process::Signal::KILL.as_raw()));
-            Ok(left.is_empty())
-        })
+        self.host.power_off()
     }
 }
 

@@ -7,7 +7,5 @@ pub mod injection;
 pub mod load;
 pub mod machines;
 
-pub use cluster::{
-    copy_logs, namespace, netns_cluster, network, prepare_cluster, rest, start_cluster, start_processes,
-    task_processes, verify,
-};
+pub use cluster::{copy_logs, netns_cluster, prepare_cluster, rest, start_cluster, start_processes, verify};
+pub use machines::{namespace, network, task_processes};

@@ -1,10 +1,7 @@
 //! Clusters whose masters and agents each have a network namespace, and the checks of their health.
 
-pub mod namespace;
 pub mod netns_cluster;
-pub mod network;
 pub mod rest;
-pub mod task_processes;
 pub mod verify;
 
 use std::path::Path;

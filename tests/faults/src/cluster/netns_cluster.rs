@@ -7,10 +7,11 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
-use harness::{Daemon, MasterAddresses, stop};
+use anyhow::{Context, ensure};
+use harness::{Daemon, MasterAddresses};
 
-use super::network::{BridgeNetwork, NetworkNode};
+use crate::machines::LightMachine;
+use crate::machines::network::{BridgeNetwork, NetworkNode};
 
 /// Port of REST on every master.
 const HTTP: u16 = 8080;
@@ -197,17 +198,7 @@ impl NetnsCluster {
     /// Simulates a power failure of an agent's machine: kills everything on its node at once.
     pub fn power_off(&mut self, node: NetworkNode) -> anyhow::Result<()> {
         self.process(node).kill()?;
-        let name = Path::new("/run/netns").join(self.network.name(node));
-        // Processes may start others meanwhile, so this is repeated.
-        for _ in 0..20 {
-            let all = super::task_processes::processes_in_namespace(&name)?;
-            if all.is_empty() {
-                return Ok(());
-            }
-            all.into_iter().for_each(|pid| stop::send_signal(pid, libc::SIGKILL));
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        bail!("{}: some processes survive SIGKILL", self.network.name(node))
+        LightMachine::new(&self.network, node).power_off()
     }
 
     /// Fails if a process has ended without being killed.

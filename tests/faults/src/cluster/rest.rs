@@ -9,8 +9,8 @@ use harness::wait_until;
 use serde_json::{Value, json};
 
 use super::netns_cluster::{NetnsCluster, Role};
-use super::network::NetworkNode;
 use crate::history::{Call, CallOutcome, RegisterField, RegisterFields};
+use crate::machines::network::NetworkNode;
 
 /// Maximum time for a response; the outcome of an operation that takes longer is unknown.
 pub const TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,10 +7,10 @@ use std::net::SocketAddr;
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
-use super::namespace::APP_GROUP;
 use super::netns_cluster::{NetnsCluster, Role};
 use super::rest::{call, get, list};
-use super::task_processes;
+use crate::machines::namespace::APP_GROUP;
+use crate::machines::task_processes;
 
 /// REST paths whose responses must be equal on all masters, each read from the master's own state.
 const VIEWS: [&str; 3] = ["/v2/apps?stale=true", "/v2/tasks?stale=true", "/v2/deployments?stale=true"];
@@ -123,7 +123,7 @@ pub fn check_empty(address: SocketAddr) -> anyhow::Result<()> {
     ensure!(reported.is_empty(), "there are still tasks: {reported:?}");
     let processes = task_processes::running();
     ensure!(processes.is_empty(), "there are still processes of tasks: {processes:?}");
-    let groups = super::namespace::control_groups(APP_GROUP);
+    let groups = crate::machines::namespace::control_groups(APP_GROUP);
     ensure!(groups.is_empty(), "there are still control groups: {groups:?}");
     Ok(())
 }

@@ -25,10 +25,11 @@ use serde_json::{Value, json};
 use self::nemesis::Nemesis;
 use self::script::{Fault, FaultStep, script};
 use self::workload::Workload;
-use crate::cluster::namespace::{self, APP_GROUP};
 use crate::cluster::netns_cluster::NetnsCluster;
-use crate::cluster::{copy_logs, rest, start_cluster, task_processes, verify};
+use crate::cluster::{copy_logs, rest, start_cluster, verify};
 use crate::history::{self, Call, CallOutcome, Operation};
+use crate::machines::namespace::{self, APP_GROUP};
+use crate::machines::task_processes;
 
 /// Time between two lines of statistics.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);

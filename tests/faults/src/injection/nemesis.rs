@@ -6,8 +6,8 @@ use anyhow::Context;
 
 use super::script::{Fault, MasterChoice};
 use crate::cluster::netns_cluster::{NetnsCluster, Role};
-use crate::cluster::network::NetworkNode;
 use crate::cluster::rest;
+use crate::machines::network::NetworkNode;
 
 /// The faults that are active now.
 #[derive(Default)]

@@ -13,11 +13,11 @@ use harness::wait_until;
 use serde_json::{Value, json};
 
 use super::workload::{self, WorkloadStats};
-use crate::cluster::namespace::{self, APP_GROUP};
 use crate::cluster::netns_cluster::{NetnsCluster, Role};
-use crate::cluster::network::NetworkNode;
 use crate::cluster::{rest, start_processes, verify};
 use crate::history::{self, Call, CallOutcome, Operation, RegisterField};
+use crate::machines::namespace::{self, APP_GROUP};
+use crate::machines::network::NetworkNode;
 
 /// Number of apps without tasks that are written to in turn, and number of writes to one app before the next one. Short histories
 /// are checked faster.

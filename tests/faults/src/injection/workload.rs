@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
-use crate::cluster::namespace::APP_GROUP;
 use crate::cluster::rest;
 use crate::history::{Call, CallOutcome, Operation, RegisterField};
+use crate::machines::namespace::APP_GROUP;
 
 /// Number of clients that use registers, and number of registers at a time.
 const REGISTER_CLIENTS: u32 = 5;

@@ -13,10 +13,10 @@ use harness::cargo::{Profile, run_command};
 use harness::{Daemon, stop, wait_until};
 use serde_json::{Value, json};
 
-use crate::cluster::namespace::{self, APP_GROUP};
 use crate::cluster::netns_cluster::{DNS, Role};
 use crate::cluster::{prepare_cluster, rest, start_processes, verify};
 use crate::load::http_load::HttpLoad;
+use crate::machines::namespace::{self, APP_GROUP};
 
 /// What each task of a crash loop writes to its sandbox.
 const WRITTEN_BYTES: u32 = 2_000_000;

@@ -20,10 +20,10 @@ use harness::{dns_query, wait_until};
 use serde_json::{Value, json};
 
 use self::http_load::{HttpLoad, LoadReport};
-use crate::cluster::namespace::{self, APP_GROUP};
 use crate::cluster::netns_cluster::{DNS, NetnsCluster, Role};
-use crate::cluster::network::NetworkNode;
 use crate::cluster::{prepare_cluster, rest, start_processes, verify};
+use crate::machines::namespace::{self, APP_GROUP};
+use crate::machines::network::NetworkNode;
 
 /// Time for which a killed agent is away: longer than the silence after which its tasks leave the names that they share.
 const AGENT_AWAY: Duration = Duration::from_secs(12);

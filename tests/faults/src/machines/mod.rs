@@ -1,6 +1,11 @@
-//! Machines for tests, inside a [fault namespace](crate::namespace).
+//! The machines of all tests that need several, inside a [fault namespace](namespace): [`SshMachines`] to install Gantry
+//! as users do, and [`LightMachine`] to start each of its processes by hand.
 
 mod debian;
+mod light;
+pub mod namespace;
+pub mod network;
+pub mod task_processes;
 
 use std::path::Path;
 use std::process::Command;
@@ -9,6 +14,7 @@ use harness::cargo::run_command;
 use harness::{Daemon, docker};
 
 pub use self::debian::SshMachines;
+pub use self::light::LightMachine;
 
 /// Starts an Engine inside the namespaces of a test, at the usual path of its socket.
 pub fn start_engine(scratch: &Path) -> anyhow::Result<Daemon> {

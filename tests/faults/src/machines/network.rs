@@ -148,9 +148,7 @@ impl BridgeNetwork {
 
     /// Returns a command that runs a program on a node.
     pub fn command(&self, node: NetworkNode, program: &std::path::Path) -> Command {
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{}", self.name(node))).arg("--").arg(program);
-        command
+        crate::machines::LightMachine::new(self, node).command(program)
     }
 }
 
