@@ -15,8 +15,8 @@ pub fn fetch(version: &str, arch: &str) -> anyhow::Result<PathBuf> {
         std::env::var("GANTRY_RELEASES").ok().or(option_env!("GANTRY_RELEASES").map(str::to_owned));
     let Some(releases) = releases else {
         bail!(
-            "the machines need the full program for Linux on {arch}: pass it with --binary FILE, or set GANTRY_RELEASES to the \
-             address of the releases"
+            "the machines need the full program of Gantry {version} for Linux on {arch}: pass it with --binary FILE, or set \
+             GANTRY_RELEASES to the address of the releases"
         )
     };
     let home = std::env::home_dir().context("HOME is not set")?;
