@@ -94,6 +94,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         service_ports,
         apps_by_dns_name,
         apps_by_volume,
+        apps_by_shared_volume,
         routing,
         per_agent,
         group_use,
@@ -134,6 +135,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         && service_ports.ptr_eq(&state.service_ports)
         && apps_by_dns_name.ptr_eq(&state.apps_by_dns_name)
         && apps_by_volume.ptr_eq(&state.apps_by_volume)
+        && apps_by_shared_volume.ptr_eq(&state.apps_by_shared_volume)
         && routing.ptr_eq(&state.routing)
         && per_agent.ptr_eq(&state.per_agent)
         && group_use.ptr_eq(&state.group_use)
@@ -553,6 +555,7 @@ fn check_app_indexes(state: &State, found: &mut Vec<String>) {
     for (is_right, index) in [
         (state.apps_by_dns_name == expected.apps_by_dns_name, "apps by DNS name"),
         (state.apps_by_volume == expected.apps_by_volume, "apps by external volume"),
+        (state.apps_by_shared_volume == expected.apps_by_shared_volume, "apps by shared volume"),
         (state.routing == expected.routing, "routes"),
         (state.group_use == expected.group_use, "sums of the groups"),
         (state.job_use == expected.job_use, "uses of the jobs"),

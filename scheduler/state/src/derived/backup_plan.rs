@@ -130,22 +130,6 @@ impl State {
         steps
     }
 
-    /// Returns the volume, and all that have to be on its machine.
-    fn connected_volumes<'a>(&'a self, claim: &'a VolumeClaim) -> Vec<&'a VolumeClaim> {
-        let mut found = vec![claim];
-        let mut next = 0;
-        while let Some(claim) = found.get(next) {
-            for other in self.apps_sharing(claim).into_iter().flat_map(|entry| self.shared_claims(&entry.app))
-            {
-                if found.iter().all(|known| known.task != other.task) {
-                    found.push(other);
-                }
-            }
-            next += 1;
-        }
-        found
-    }
-
     /// Turns a saved state into that of a cluster whose machines are all gone. `snapshot` has its uploads.
     pub fn begin_recovery(&mut self, snapshot: String, until: Option<Timestamp>) {
         let agents = self.agents.keys().cloned().collect();

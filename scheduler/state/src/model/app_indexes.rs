@@ -71,6 +71,7 @@ impl State {
     pub(crate) fn index_app(&mut self, before: Option<&App>, after: Option<&App>) {
         self.index_service_ports(before, after);
         self.index_volumes(before, after);
+        self.index_shared_volumes(before, after);
         self.index_use(before, after);
         match (before, after) {
             (None, Some(App { id, .. })) => self.apps_by_dns_name.insert(&dns_name(id), id),
@@ -90,6 +91,13 @@ impl State {
         if let Some(app) = after {
             exclusive_volumes(app).for_each(|name| self.apps_by_volume.insert(name, &app.id));
         }
+    }
+
+    fn index_shared_volumes(&mut self, before: Option<&App>, after: Option<&App>) {
+        let Some(App { id: app, .. }) = before.or(after) else { return };
+        let [before, after] = [before, after].map(|app| app.map(App::shared_volume_ids).unwrap_or_default());
+        before.difference(&after).for_each(|id| self.apps_by_shared_volume.remove(id, app));
+        after.difference(&before).for_each(|id| self.apps_by_shared_volume.insert(id, app));
     }
 
     /// Returns each DNS name that one of `apps` has and another app as well, with both, in order of the other apps: `/shop/api`

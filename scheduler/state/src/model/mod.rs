@@ -188,6 +188,8 @@ pub struct State {
     pub apps_by_dns_name: AppsByName,
     /// Derived: the apps that exist, by the external volumes that no other app may use.
     pub apps_by_volume: AppsByName,
+    /// Derived: the apps that exist, by the ids of the shared volumes that they mount.
+    pub apps_by_shared_volume: AppsByName,
     /// The routes of the apps that exist. The part that a client sees has all of them, and queries leave out those of other groups.
     pub routing: RouteOwners,
     /// Derived: for each app that runs once on every agent, the agents that should have a task.

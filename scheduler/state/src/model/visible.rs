@@ -107,6 +107,11 @@ impl State {
                 visible.apps_by_volume,
                 group,
             ),
+            apps_by_shared_volume: self.apps_by_shared_volume.visible_after(
+                &earlier.apps_by_shared_volume,
+                visible.apps_by_shared_volume,
+                group,
+            ),
             routing: self.routing.clone(),
             ingress_pages: filtered(
                 visible.ingress_pages,

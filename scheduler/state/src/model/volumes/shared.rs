@@ -57,7 +57,7 @@ impl State {
     /// Returns the apps whose definitions mount a shared volume; none for other claims.
     pub fn apps_sharing(&self, claim: &VolumeClaim) -> Vec<&Arc<AppEntry>> {
         let Some(id) = claim.shared_id() else { return Vec::new() };
-        self.apps.values().filter(|entry| !entry.is_removed && entry.app.mounts_volume(id)).collect()
+        self.apps_by_shared_volume.get(id).filter_map(|app| self.app(app)).collect()
     }
 
     /// Whether the volumes of a claim have tasks, all of these pass `is_well`, and none has failed and waits for its restart.
@@ -130,10 +130,43 @@ impl State {
             .ok_or_else(|| agents().filter_map(|agent| check(agent).err()).collect())
     }
 
-    /// Returns the other volumes that an app mounts together with this shared one, and that are on the same agent.
-    fn volumes_beside(&self, claim: &VolumeClaim) -> Vec<&Arc<VolumeClaim>> {
-        let others = self.apps_sharing(claim).into_iter().flat_map(|entry| self.shared_claims(&entry.app));
-        others.filter(|other| other.task != claim.task && other.agent == claim.agent).collect()
+    /// Returns the claims of all that the apps of a shared volume mount, once for each of these apps.
+    fn mounted_with(&self, claim: &VolumeClaim) -> impl Iterator<Item = &Arc<VolumeClaim>> + use<'_> {
+        self.apps_sharing(claim).into_iter().flat_map(|entry| self.shared_claims(&entry.app))
+    }
+
+    /// Returns the volume, and then all that apps connect to it. They have to be on one machine, and of one instant.
+    pub fn connected_volumes<'a>(&'a self, claim: &'a VolumeClaim) -> Vec<&'a VolumeClaim> {
+        self.connected_through(claim, |_| true)
+    }
+
+    /// Like [`Self::connected_volumes`], but reaches only those that pass `follows`.
+    fn connected_through<'a>(
+        &'a self,
+        claim: &'a VolumeClaim,
+        follows: impl Fn(&VolumeClaim) -> bool,
+    ) -> Vec<&'a VolumeClaim> {
+        let mut found = vec![claim];
+        let mut next = 0;
+        while let Some(claim) = found.get(next) {
+            for other in self.mounted_with(claim) {
+                if follows(other) && found.iter().all(|known| known.task != other.task) {
+                    found.push(other);
+                }
+            }
+            next += 1;
+        }
+        found
+    }
+
+    /// Returns the claims of the shared volumes that belong to a group itself.
+    pub fn shared_claims_in(&self, group: &str) -> impl Iterator<Item = &Arc<VolumeClaim>> + use<'_> {
+        let first = VolumeKey::first_of_shared(&format!("{}/", group.trim_end_matches('/')));
+        let prefix = first.owner.clone();
+        let below = self.volumes.range(first..);
+        below
+            .map_while(move |(key, claim)| Some((!key.owner.strip_prefix(&prefix)?.contains('/'), claim)))
+            .filter_map(|(is_own, claim)| is_own.then_some(claim))
     }
 
     /// Returns a volume that a move would part from this one. Since 0.5 that is one which an app has got after the move began.
@@ -142,7 +175,8 @@ impl State {
             !self.feature_level().since_0_5()
                 || claim.transfer_target().is_some_and(|target| other.transfer_target() != Some(target))
         };
-        self.volumes_beside(claim).into_iter().find(stays)?.shared_id()
+        let is_beside = |other: &&Arc<VolumeClaim>| other.task != claim.task && other.agent == claim.agent;
+        self.mounted_with(claim).filter(is_beside).find(stays)?.shared_id()
     }
 
     /// Returns the claims for which a new transfer of this one begins. Connected volumes move, and go back, together.
@@ -151,18 +185,13 @@ impl State {
         claim: &VolumeClaim,
         kind: VolumeTransferKind,
     ) -> Vec<VolumeClaim> {
-        let mut found = vec![claim.clone()];
-        let mut next = 0;
-        while next < found.len() && !kind.needs_client() && self.feature_level().since_0_5() {
-            for other in self.volumes_beside(&found[next]) {
-                let follows = kind == VolumeTransferKind::Move || other.copies.number == claim.copies.number;
-                if follows && found.iter().all(|known| known.task != other.task) {
-                    found.push(VolumeClaim::clone(other));
-                }
-            }
-            next += 1;
-        }
-        found
+        let follows = |other: &VolumeClaim| {
+            !kind.needs_client()
+                && self.feature_level().since_0_5()
+                && other.agent == claim.agent
+                && (kind == VolumeTransferKind::Move || other.copies.number == claim.copies.number)
+        };
+        self.connected_through(claim, follows).into_iter().cloned().collect()
     }
 
     /// Returns all claims that take part in the transfer of this one.
