@@ -30,6 +30,8 @@ pub(super) struct CallContext {
     archiver: TransferResult<Arc<LogArchiver>>,
     /// The runtime of the task that the call is about, unless the task has been removed from it.
     runtime: Option<Arc<dyn Runtime>>,
+    /// The volumes of the task that makes a dump.
+    task_volumes: Vec<spec::task::volumes::VolumeKey>,
     /// Whether a task may still run that has to have ended before volumes are copied.
     is_volume_in_use: bool,
     docker_socket: Option<PathBuf>,
@@ -143,7 +145,10 @@ impl AgentLoop {
             }
             _ => false,
         };
+        let dumping =
+            if let AgentCall::Backup(call) = call { super::backup_calls::task_of(call) } else { None };
         CallContext {
+            task_volumes: dumping.map(|task| self.core.volumes_of(task)).unwrap_or_default(),
             is_volume_in_use,
             pull,
             docker_socket: self.options.docker_socket.clone(),
@@ -191,8 +196,10 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
         }
         AgentCall::Peer(_) => Err(TransferError::Refused("transfers cannot be nested".to_owned())),
         AgentCall::Backup(call) => {
-            let CallContext { disk, trees, runtime, snapshots, .. } = context;
-            super::backup_calls::BackupWorker { disk, trees, runtime, snapshots }.answer(*call, body).await
+            let CallContext { disk, trees, runtime, snapshots, task_volumes, .. } = context;
+            super::backup_calls::BackupWorker { disk, trees, runtime, snapshots, task_volumes }
+                .answer(*call, body)
+                .await
         }
         AgentCall::HasData(path) => {
             let has_data = match tokio::fs::read_dir(&path).await {

@@ -41,8 +41,9 @@ pub(super) struct BackupWorker {
     pub(super) disk: Arc<DataDir>,
     pub(super) trees: TreeCache,
     pub(super) snapshots: Snapshots,
-    /// The runtime of the task that makes a dump.
+    /// The runtime of the task that makes a dump, and its volumes.
     pub(super) runtime: Option<Arc<dyn Runtime>>,
+    pub(super) task_volumes: Vec<spec::task::volumes::VolumeKey>,
 }
 
 /// Returns the task in which a call runs a command.
@@ -204,7 +205,9 @@ impl BackupWork {
     async fn dump(&self, task: &TaskId, command: &str, spool: &mut dyn Write) -> io::Result<()> {
         let runtime = self.agent.runtime.as_ref().ok_or_else(|| io::Error::other("the task has ended"))?;
         let request = check_request(task, &["/bin/sh", "-c", command].map(str::to_owned));
-        let mut session = runtime.open_exec(&request).await.map_err(io::Error::other)?;
+        let opening =
+            self.agent.snapshots.freezer.admit_command(&self.agent.task_volumes, runtime.open_exec(&request));
+        let mut session = opening.await.map_err(io::Error::other)?;
         let mut errors = Vec::new();
         while let Some(output) = session.output.next().await {
             match output.map_err(io::Error::other)? {

@@ -686,7 +686,12 @@ impl AgentLoop {
                 super::forward::run(connecting, messages, sender)
             });
         }
-        self.start_task_stream(stream, Some(input), |sender| exec::run(request, runtime, messages, sender));
+        // A client that attaches starts no command, and may have to wait for its container.
+        let volumes = if request.attaches() { Vec::new() } else { self.core.volumes_of(&request.task) };
+        let gate = (self.operations.freezer.clone(), volumes);
+        self.start_task_stream(stream, Some(input), |sender| {
+            exec::run(request, runtime, gate, messages, sender)
+        });
     }
 
     pub(super) fn start_task_stream<F>(

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use base::limits::EXEC_IDLE_SECONDS_MAX;
 use futures_util::StreamExt;
+use spec::task::volumes::VolumeKey;
 use spec::wire::OpenExec;
 use spec::wire::exec::{ExecMessage, ExecResult};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::task_streams::TaskStreamSender;
+use crate::snapshots::freezer::Freezer;
 use crate::task::{ExecInput, ExecOutput, ExecSession, Runtime, RuntimeError};
 
 /// What a person types at a terminal to end the input (Ctrl-D).
@@ -21,11 +23,12 @@ const END_OF_TRANSMISSION: u8 = 4;
 pub(super) async fn run(
     request: OpenExec,
     runtime: Option<Arc<dyn Runtime>>,
+    (freezer, volumes): (Arc<Freezer>, Vec<VolumeKey>),
     messages: mpsc::Receiver<Vec<u8>>,
     sender: TaskStreamSender,
 ) {
     let session = match runtime {
-        Some(runtime) => runtime.open_exec(&request).await,
+        Some(runtime) => freezer.admit_command(&volumes, runtime.open_exec(&request)).await,
         None => Err(RuntimeError::NotFound),
     };
     let result = match session {

@@ -24,6 +24,8 @@ use crate::storage::volumes::locked;
 
 /// How long after the end of the budget the watchdog steps in.
 const WATCHDOG_DELAY: Duration = Duration::from_millis(100);
+/// Docker answers before it has started a command, and does not say when it has.
+const COMMAND_START_TIME: Duration = Duration::from_secs(1);
 
 /// Tasks with their control groups.
 pub(crate) type TaskGroups = BTreeMap<TaskId, Cgroup>;
@@ -59,6 +61,23 @@ impl Freezer {
             guards.push(gate.read_owned().await);
         }
         guards
+    }
+
+    /// Runs `opening`, which starts a command in a task with these volumes, between two freezes. runc refuses a frozen container.
+    pub(crate) async fn admit_command<T>(
+        &self,
+        volumes: &[VolumeKey],
+        opening: impl Future<Output = T>,
+    ) -> T {
+        let no_snapshot = self.admit_start(volumes).await;
+        let opened = opening.await;
+        if !no_snapshot.is_empty() {
+            tokio::spawn(async move {
+                tokio::time::sleep(COMMAND_START_TIME).await;
+                drop(no_snapshot);
+            });
+        }
+        opened
     }
 
     /// Waits for the tasks that are starting with these volumes. No other starts while the result lives.

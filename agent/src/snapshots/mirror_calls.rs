@@ -1,6 +1,7 @@
 //! Answers the calls that bring a mirror to a new snapshot, on its source and on its target.
 //!
-//! A snapshot travels as a line of JSON, and then the manifest and the new blocks of each volume that has changed.
+//! A snapshot travels as a line of JSON, and then the manifest and the new blocks of each volume that has changed. All but that
+//! line may be one zstd frame.
 
 use std::io::{self, BufRead, Read, Write};
 use std::time::{Duration, Instant};
@@ -16,10 +17,18 @@ use super::{Pause, Snapshots, try_again};
 use crate::storage::volume_calls::{KeptProgress, blocking};
 use crate::storage::volumes::Volumes;
 
+/// The fastest usual level, which keeps up with a network.
+const COMPRESSION_LEVEL: i32 = 1;
+/// Snapshots trust the times of files, and a mirror trusts its disk. This often, both sides read everything again, and the next
+/// snapshot repairs what differs. That delays it by the time to read the volume twice.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(7 * 86_400);
+
 #[derive(Serialize, Deserialize)]
 struct SnapshotHead {
     receipt: SnapshotReceipt,
     volumes: Vec<VolumeHead>,
+    #[serde(default)]
+    is_compressed: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,11 +53,18 @@ pub(crate) async fn answer(
     Ok(match call {
         MirrorCall::Open(key) => {
             let _kept = keep(&key);
-            TransferBody::json(&blocking(move || disk.volumes().open_mirror(&key)).await?)
+            let open = move || {
+                disk.volumes().doubt_content(&key, COMPARISON_INTERVAL);
+                disk.volumes().open_mirror(&key)
+            };
+            TransferBody::json(&blocking(open).await?)
         }
         MirrorCall::Baseline(key) => {
             let _kept = keep(&key);
-            let id = move || Ok(disk.volumes().baseline(&key)?.map(|baseline| baseline.tree.id()));
+            let id = move || {
+                disk.volumes().doubt_content(&key, COMPARISON_INTERVAL);
+                Ok(disk.volumes().baseline(&key)?.map(|baseline| baseline.tree.id()))
+            };
             TransferBody::json(&blocking(id).await?)
         }
         MirrorCall::Manifest(key) => {
@@ -91,7 +107,7 @@ fn send(snapshots: &Snapshots, request: &MirrorRequest, out: &mut dyn Write) -> 
         pause_millis: pause.length.as_micros().div_ceil(1000) as u64,
         bytes: 0,
     };
-    let mut head = SnapshotHead { receipt, volumes: Vec::new() };
+    let mut head = SnapshotHead { receipt, volumes: Vec::new(), is_compressed: false };
     let mut changes = Vec::new();
     for ((key, old), capture) in keys.iter().zip(baselines).zip(captures) {
         let (new, source) = capture.into_blocks()?;
@@ -104,12 +120,20 @@ fn send(snapshots: &Snapshots, request: &MirrorRequest, out: &mut dyn Write) -> 
         // If the mirror does not get it, the leader finds that the two differ.
         volumes.set_baseline(key, new);
     }
+    head.is_compressed = request.may_compress && head.receipt.bytes > 0;
     writeln!(out, "{}", serde_json::to_string(&head)?)?;
-    for (manifest, blocks, source) in changes {
-        out.write_all(&manifest)?;
-        blobs::send_blocks(&blocks, &mut &source, &mut *out)?;
+    let write_changes = |out: &mut dyn Write| {
+        changes.iter().try_for_each(|(manifest, blocks, source)| {
+            out.write_all(manifest)?;
+            blobs::send_blocks(blocks, &mut &*source, &mut *out).map(drop)
+        })
+    };
+    if !head.is_compressed {
+        return write_changes(out);
     }
-    Ok(())
+    let mut encoder = zstd::Encoder::new(out, COMPRESSION_LEVEL)?;
+    write_changes(&mut encoder)?;
+    encoder.finish()?.flush()
 }
 
 fn receive(volumes: &Volumes, keys: &[VolumeKey], input: &mut dyn BufRead) -> io::Result<SnapshotReceipt> {
@@ -119,12 +143,17 @@ fn receive(volumes: &Volumes, keys: &[VolumeKey], input: &mut dyn BufRead) -> io
     if head.volumes.len() != keys.len() {
         return Err(io::Error::other("the snapshot is of other volumes"));
     }
-    let mut journal = volumes.begin_journal()?;
+    let (mut journal, mut counted) = (volumes.begin_journal()?, input.take(u64::MAX));
+    let mut changes: Box<dyn Read> = match head.is_compressed {
+        true => Box::new(zstd::Decoder::with_buffer(&mut counted)?),
+        false => Box::new(&mut counted),
+    };
     for (key, volume) in keys.iter().zip(&head.volumes) {
         let mut manifest = vec![0; volume.manifest_bytes.min(MANIFEST_BYTES_MAX)];
-        input.read_exact(&mut manifest)?;
-        journal.add(key, volume.baseline, &manifest, input)?;
+        changes.read_exact(&mut manifest)?;
+        journal.add(key, volume.baseline, &manifest, &mut changes)?;
     }
-    io::copy(input, &mut io::sink())?;
-    journal.commit().map(|()| head.receipt)
+    io::copy(&mut changes, &mut io::sink())?;
+    drop(changes);
+    journal.commit().map(|()| SnapshotReceipt { bytes: u64::MAX - counted.limit(), ..head.receipt })
 }

@@ -26,6 +26,8 @@ use crate::storage::volumes::ScratchDir;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// A pass with reflinks that takes less leaves too few dirty pages to be worth another one.
 const SHORT_PASS: Duration = Duration::from_millis(20);
+/// No task is frozen if a pass would take this many times the budget. It is faster while tasks don't compete with it.
+const HOPELESS_FACTOR: f32 = 1.5;
 
 /// Finds the tasks that have processes and one of these volumes.
 pub(crate) type FindUsers =
@@ -118,19 +120,23 @@ impl Snapshots {
             }
             before = took;
         }
+        let repeated_time: Duration = captures.iter().map(Capture::repeated_time).sum();
+        let is_hopeless = repeated_time > pause_max.mul_f32(HOPELESS_FACTOR);
+        let files = captures.iter().map(Capture::entry_count).sum();
         let last_pass =
             |deadline| captures.iter_mut().try_for_each(|capture| capture.last_pass(deadline, &admit));
-        self.while_frozen(keys, pause_max, last_pass).map_err(|error| match error.kind() {
-            ErrorKind::TimedOut => over_budget(pause_max, has_reflinks),
+        self.while_frozen(keys, pause_max, is_hopeless, last_pass).map_err(|error| match error.kind() {
+            ErrorKind::TimedOut => over_budget(pause_max, has_reflinks, files),
             _ => error,
         })
     }
 
-    /// Does `work` while no task can write to these volumes. It gets a deadline if any is frozen.
+    /// Does `work` while no task can write to these volumes. It gets a deadline if any is frozen. `is_hopeless`: it would miss that.
     fn while_frozen(
         &self,
         keys: &[VolumeKey],
         budget: Duration,
+        is_hopeless: bool,
         work: impl FnOnce(Option<Instant>) -> io::Result<()>,
     ) -> io::Result<Pause> {
         let _no_starts = wait("a task of the volume is still starting", self.freezer.block_starts(keys))?;
@@ -140,6 +146,8 @@ impl Snapshots {
         let mut pause = Pause { began_at: Instant::now(), length: Duration::ZERO };
         if users.is_empty() {
             work(None)?;
+        } else if is_hopeless {
+            return Err(ErrorKind::TimedOut.into());
         } else {
             let freeze = self.freezer.freeze(&users, budget, self.disk.root(), &self.shim)?;
             let deadline = freeze.began_at + budget;
@@ -169,7 +177,7 @@ pub(crate) fn try_again(reason: &str) -> io::Error {
     io::Error::new(ErrorKind::ConnectionAborted, reason)
 }
 
-fn over_budget(budget: Duration, has_reflinks: bool) -> io::Error {
+fn over_budget(budget: Duration, has_reflinks: bool, files: usize) -> io::Error {
     let remedy = match has_reflinks {
         true => "use a faster disk or fewer files",
         false => {
@@ -177,7 +185,7 @@ fn over_budget(budget: Duration, has_reflinks: bool) -> io::Error {
         }
     };
     io::Error::other(format!(
-        "the snapshot would pause its tasks for more than {} ms: allow more with `--max-pause`, or {remedy}",
+        "the snapshot of {files} files would pause its tasks for more than {} ms: allow more with `--max-pause`, or {remedy}",
         budget.as_millis()
     ))
 }

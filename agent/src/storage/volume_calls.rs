@@ -5,10 +5,10 @@
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base::limits::MANIFEST_BYTES_MAX;
-use blobs::{BlockReader, Scan, ScanMode, Tree, TreeEntryKind, WriteOptions};
+use blobs::{BlockReader, BlockRef, BlockSource, Scan, ScanMode, Tree, TreeEntryKind, WriteOptions};
 use spec::task::volumes::VolumeKey;
 use system::disk_space::DiskSpace;
 use system::files;
@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use transfer::{TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
 
 use super::volume_archive;
-use super::volumes::{Volumes, check_takes_passes, locked};
+use super::volumes::{Volumes, check_takes_passes, earlier_copy, locked};
 use crate::host::free_space::{SpaceGuard, SpaceNeed, check_space};
 use crate::sandbox::ConfinedDir;
 
@@ -38,6 +38,10 @@ pub(super) struct CopyProgress {
     pub(super) written: Option<Tree>,
     /// On the target: the pass in progress, and what the directory is to contain after it.
     pub(super) wanted: Option<(u64, Tree)>,
+    /// On the target: an earlier copy of the volume, whose blocks that pass does not ask for.
+    base: Option<Scan>,
+    /// Since when snapshots have relied on the other fields.
+    pub(super) trusted_since: Option<Instant>,
 }
 
 /// Answers a call. `is_in_use`: a task that has to have ended for it may still run.
@@ -167,7 +171,11 @@ fn compare(path: &Path, progress: &mut CopyProgress, pass: u64, manifest: &[u8])
         progress.written = Some(blobs::scan(path, ScanMode::Exact { previous: None })?.tree);
     }
     check_space(DiskSpace::of(parent_of(path))?, growth(&tree, progress.written.as_ref()))?;
-    let needed = blobs::needed_blocks(&tree, progress.written.as_ref());
+    let is_first = progress.written.as_ref().is_none_or(|written| written.entries().len() == 1);
+    let base = is_first.then(|| earlier_copy(path)).flatten();
+    progress.base = base.and_then(|base| blobs::scan(&base, ScanMode::Plain).ok());
+    let mut needed = blobs::needed_blocks(&tree, progress.written.as_ref());
+    needed.retain(|block| progress.base.as_ref().is_none_or(|base| !base.has_block(*block)));
     progress.wanted = Some((pass, tree));
     Ok(blobs::encode_refs(&needed))
 }
@@ -194,6 +202,21 @@ fn space_of(tree: &Tree) -> SpaceNeed {
     need
 }
 
+/// The blocks of one pass. One that has left the base meanwhile counts as missing, like one that has changed on the source.
+struct PassBlocks<R> {
+    base: Option<Scan>,
+    sent: BlockReader<R>,
+}
+
+impl<R: Read> BlockSource for PassBlocks<R> {
+    fn read_block(&mut self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
+        match self.base.as_ref().filter(|base| base.has_block(block)) {
+            Some(mut base) => Ok(base.read_block(block).unwrap_or_default()),
+            None => self.sent.read_block(block),
+        }
+    }
+}
+
 fn write(
     path: &Path,
     progress: &mut CopyProgress,
@@ -206,7 +229,8 @@ fn write(
     let previous = progress.written.take();
     let options =
         WriteOptions { previous: previous.as_ref(), owner: None, durable: true, allow_missing: !is_last };
-    let mut blocks = BlockReader::new(SpaceGuard::new(&mut *input, || DiskSpace::of(parent_of(path))));
+    let sent = BlockReader::new(SpaceGuard::new(&mut *input, || DiskSpace::of(parent_of(path))));
+    let mut blocks = PassBlocks { base: progress.base.take(), sent };
     let written = blobs::write_tree(path, &tree, options, &mut blocks)?;
     io::copy(input, &mut io::sink())?;
     progress.written = (!is_last).then_some(written.tree);
@@ -220,7 +244,7 @@ mod tests {
     use super::*;
 
     fn key() -> VolumeKey {
-        VolumeKey { owner: "/db".to_owned(), member: "1".to_owned() }
+        VolumeKey { owner: "/db".to_owned(), member: "1.2".to_owned() }
     }
 
     async fn call(volumes: &Volumes, action: VolumeAction, body: TransferBody) -> TransferResult {
@@ -267,6 +291,24 @@ mod tests {
         let repeated =
             call(&to, VolumeAction::WriteBlocks { pass: 1, is_last: true }, TransferBody::default());
         assert!(matches!(repeated.await, Err(TransferError::Unavailable(_))));
+    }
+
+    #[tokio::test]
+    async fn a_machine_is_not_sent_the_blocks_of_its_earlier_copy_and_keeps_that() {
+        let [source, target] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [from, to] = [&source, &target].map(|dir| Volumes::new(dir.path()));
+        let earlier = VolumeKey { member: "1".to_owned(), ..key() };
+        for (copy, log) in [(from.path(&key()), "new"), (to.path(&earlier), "old")] {
+            fs::create_dir_all(copy.join("data")).unwrap();
+            fs::write(copy.join("data/table"), vec![1; 3 << 20]).unwrap();
+            fs::write(copy.join("data/log"), log).unwrap();
+        }
+        to.finish_copy(&earlier).unwrap();
+        to.begin_copy(&key()).unwrap();
+        assert!(pass(&from, &to, true, || {}).await.unwrap() < 1024);
+        let tree = |copy: &Path| blobs::scan(copy, ScanMode::Exact { previous: None }).unwrap().tree;
+        assert_eq!(tree(&from.path(&key())), tree(&to.path(&key())));
+        assert_eq!(fs::read(to.path(&earlier).join("data/log")).unwrap(), b"old");
     }
 
     #[test]

@@ -7,7 +7,7 @@ mod mirrors;
 mod staging;
 mod task_writes;
 
-pub(crate) use copies::check_not_superseded;
+pub(crate) use copies::{check_not_superseded, earlier_copy};
 pub(crate) use mirrors::check_takes_passes;
 pub(crate) use staging::ScratchDir;
 

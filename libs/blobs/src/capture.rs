@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use fs_tree::handle::{reflink, sync_file_system};
 use rustix::fs::SeekFrom;
@@ -57,6 +57,7 @@ pub struct Capture {
     /// The directory as the last pass has found it, without the hashes.
     outline: Scan,
     staged: HashMap<PathBuf, StagedFile>,
+    repeated_time: Duration,
 }
 
 #[derive(Debug)]
@@ -77,6 +78,7 @@ impl Capture {
             staging: staging.to_owned(),
             baseline,
             staged: HashMap::new(),
+            repeated_time: Duration::ZERO,
         })
     }
 
@@ -101,10 +103,23 @@ impl Capture {
         (sizes.sum(), outdated.len() as u64)
     }
 
+    /// Returns how long the latest live pass took for what the last pass will do again: to list the directory, and to read the files
+    /// that are being written.
+    pub fn repeated_time(&self) -> Duration {
+        self.repeated_time
+    }
+
+    /// Returns the number of files, directories and links.
+    pub fn entry_count(&self) -> usize {
+        self.outline.tree.entries().len()
+    }
+
     /// Does all that shortens the last pass while writers run. `admit` may refuse the bytes that a file adds to the disk.
     pub fn live_pass(&mut self, admit: &dyn Fn(u64) -> io::Result<()>) -> io::Result<()> {
+        let began_at = Instant::now();
         self.outline = outline(&self.source)?;
         let outdated = self.outdated();
+        self.repeated_time = began_at.elapsed();
         let flushes_each = outdated.len() <= SINGLE_FLUSHES_MAX;
         if !flushes_each {
             sync_file_system(&File::open(&self.source)?)?;
@@ -119,7 +134,12 @@ impl Capture {
                 if self.has_reflinks {
                     clone_in_steps(&file, &self.open_staged(at)?.0, admit)?;
                 }
-                self.stage(at, &file, mark, None, admit)
+                let began_at = Instant::now();
+                self.stage(at, &file, mark, None, admit)?;
+                if mark.is_none() && !self.has_reflinks {
+                    self.repeated_time += began_at.elapsed();
+                }
+                Ok(())
             });
             match staged {
                 Err(error) if has_changed(&error) => {}

@@ -76,6 +76,11 @@ impl Scan {
         Self { tree, skipped: Vec::new(), ignored, root: spool, places, marks: Vec::new() }
     }
 
+    /// Whether a file had this block when it was scanned.
+    pub fn has_block(&self, block: BlockRef) -> bool {
+        self.places.contains_key(&block.hash)
+    }
+
     /// Opens the regular file at a position among the entries.
     pub(crate) fn open(&self, entry: usize) -> io::Result<File> {
         let handle = look_below(&self.root, &self.tree.entries()[entry].path)?;

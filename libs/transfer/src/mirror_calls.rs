@@ -22,6 +22,9 @@ pub struct MirrorRequest {
     pub pause_millis_max: u64,
     /// As in [`VolumeCall`](crate::VolumeCall).
     pub stopped: Option<InstanceId>,
+    /// Whether the target reads a compressed snapshot. Since protocol 11.
+    #[serde(default)]
+    pub may_compress: bool,
 }
 
 /// A snapshot that is on the disk of its mirror.
@@ -31,7 +34,7 @@ pub struct MirrorUpdate {
     pub age_millis: u64,
     /// How long tasks were frozen.
     pub pause_millis: u64,
-    /// The size of its manifests and changed blocks.
+    /// The bytes that were sent of its manifests and changed blocks.
     pub sent_bytes: u64,
 }
 
@@ -70,6 +73,6 @@ pub struct SnapshotReceipt {
     pub delay_millis: u64,
     /// How long tasks were frozen.
     pub pause_millis: u64,
-    /// The size of its manifests and changed blocks.
+    /// The bytes that were sent of its manifests and changed blocks.
     pub bytes: u64,
 }

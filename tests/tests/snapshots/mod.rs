@@ -118,6 +118,14 @@ fn a_snapshot_is_of_one_instant_and_its_task_is_thawed_whatever_happens_to_the_a
     }
     let tasks = cluster.running_tasks()?;
 
+    // 40 MB cannot be compared in a millisecond, so no freeze is begun.
+    let mut client = Daemon::start(&mut backup(&cluster, "/container", "1ms")?, &cluster.path("hasty.log"))?;
+    while client.ended().is_none() {
+        assert!(!record(&cluster).exists());
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    assert!(client.last_lines().contains("files would pause"), "{}", client.last_lines());
+
     let mut client = suspend_in_freeze(&cluster, &mut agent, "1s")?;
     wait_for_writes(&cluster, "/container")?;
     agent.signal(Signal::CONT.as_raw());

@@ -218,6 +218,22 @@ impl Volumes {
     }
 }
 
+/// Returns the latest other copy on this machine of the volume that `target` is a new copy of.
+pub(crate) fn earlier_copy(target: &Path) -> Option<PathBuf> {
+    let key = read_label(target).key?;
+    let volume = key.member.rsplit_once('.')?.0;
+    let is_usable = |path: &PathBuf| {
+        let CopyLabel { key: Some(own), is_incomplete: false, emptied: None, .. } = read_label(path) else {
+            return false;
+        };
+        own.owner == key.owner && own.member.starts_with(volume) && own != key
+    };
+    let entries = fs::read_dir(target.parent()?).ok()?.flatten();
+    let copies = entries.filter(|entry| entry.file_name().to_str().is_some_and(VolumeKey::is_directory_name));
+    let labelled_at = |path: &PathBuf| fs::metadata(label_path(path)).and_then(|found| found.modified()).ok();
+    copies.map(|entry| entry.path()).filter(is_usable).max_by_key(labelled_at)
+}
+
 /// Refuses a mirror, and a copy that tasks have left. Only a state that is older than the disk names one.
 pub(crate) fn check_not_superseded(directory: &Path) -> io::Result<()> {
     let label = read_label(directory);

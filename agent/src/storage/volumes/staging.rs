@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use blobs::{Baseline, Capture, ScanMode, Tree};
 use spec::task::volumes::VolumeKey;
@@ -13,7 +14,7 @@ use system::files;
 use super::{Volumes, check_not_superseded, locked};
 use crate::host::free_space::{SpaceNeed, check_space};
 use crate::sandbox::ConfinedDir;
-use crate::storage::volume_calls::check_exists;
+use crate::storage::volume_calls::{CopyProgress, check_exists};
 
 const EXTENSION: &str = "scratch";
 
@@ -77,6 +78,15 @@ impl Volumes {
         check_exists(&self.path(key))?;
         check_not_superseded(&self.path(key))?;
         Ok(locked(&self.progress_of(key)).baseline.clone())
+    }
+
+    /// Forgets what a copy contains if it has not been read in full for this time.
+    pub(crate) fn doubt_content(&self, key: &VolumeKey, trusted_for: Duration) {
+        let progress = self.progress_of(key);
+        let mut progress = locked(&progress);
+        if progress.trusted_since.get_or_insert_with(Instant::now).elapsed() >= trusted_for {
+            *progress = CopyProgress::default();
+        }
     }
 
     pub(crate) fn set_baseline(&self, key: &VolumeKey, baseline: Baseline) {

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use base::ids::{AgentId, TreeId};
 use serde::de::DeserializeOwned;
+use state::feasibility::speaks;
 use transfer::{
     AgentCall, MirrorCall, MirrorContent, MirrorRequest, MirrorUpdate, MirroredVolume, SnapshotReceipt,
     TransferBody, TransferResult,
@@ -13,9 +14,20 @@ use super::pass::copy_volumes;
 use crate::context::Pipe;
 
 const ANSWER_BYTES_MAX: usize = 1024;
+/// The first version of the protocol in which mirrors take compressed snapshots.
+const COMPRESSION_SINCE: u16 = 11;
 
 /// Creates or updates the mirrors at the end of `pipe`. If it fails or is dropped, they have their last snapshot or the new one.
-pub(crate) async fn update_mirror(pipe: &Pipe<'_>, request: MirrorRequest) -> TransferResult<MirrorUpdate> {
+pub(crate) async fn update_mirror(
+    pipe: &Pipe<'_>,
+    mut request: MirrorRequest,
+) -> TransferResult<MirrorUpdate> {
+    request.may_compress = pipe
+        .cluster
+        .state()
+        .agents
+        .get(pipe.to)
+        .is_some_and(|agent| speaks(&agent.info.version, COMPRESSION_SINCE));
     for volume in &request.volumes {
         agree_on_baseline(pipe, volume).await?;
     }

@@ -180,6 +180,7 @@ fn request(claims: &[VolumeClaim], mirror: &VolumeCopy, pause_millis: u32) -> Mi
         volumes: claims.iter().map(volume).collect(),
         pause_millis_max: pause_millis.into(),
         stopped: None,
+        may_compress: false,
     }
 }
 

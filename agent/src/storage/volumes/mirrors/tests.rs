@@ -94,3 +94,17 @@ fn a_volume_that_is_emptied_again_and_again_keeps_its_largest_and_its_latest_con
     kept.sort();
     assert_eq!(kept, ["latest", "the largest"]);
 }
+
+#[test]
+fn a_full_comparison_finds_damage_and_the_next_snapshot_repairs_it() {
+    let (_data, volumes) = with_old_snapshot();
+    let _between_calls = volumes.progress_of(&key());
+    let before = volumes.open_mirror(&key()).unwrap();
+    fs::write(volumes.path(&key()).join("data/a"), "old \0").unwrap();
+    for (trusted_seconds, is_found) in [(3600, false), (0, true)] {
+        volumes.doubt_content(&key(), std::time::Duration::from_secs(trusted_seconds));
+        assert_eq!(volumes.open_mirror(&key()).unwrap() != before, is_found);
+    }
+    receive(&volumes, &[("a", "old a"), ("b", "old b")], 0).unwrap().commit().unwrap();
+    assert_eq!(promoted(&volumes), ["old a", "old b"]);
+}
