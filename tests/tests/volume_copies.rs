@@ -2,6 +2,7 @@
 
 mod last_copy;
 mod released;
+mod together;
 
 use std::fs;
 use std::path::Path;

@@ -45,9 +45,9 @@ pub enum BackupsVerb {
         #[arg(long)]
         read_data: bool,
     },
-    /// Replace the data of a volume with a backup and restart its tasks, or fetch files from a backup.
+    /// Replace the data of volumes with a backup and restart their tasks, or fetch files from a backup.
     #[command(
-        after_help = "Example:\n  clusterctl backups restore /shop/db_data --at 2d\n  clusterctl backups restore /shop/db --dump \
+        after_help = "Example:\n  clusterctl backups restore /shop --at 2d\n  clusterctl backups restore /shop/db --dump \
                       --file db.sql\n\nThe old data is set aside until you delete it."
     )]
     Restore(RestoreBackupArgs),
@@ -82,9 +82,12 @@ pub struct EnableBackupsArgs {
 
 #[derive(Debug, Args)]
 pub struct RestoreBackupArgs {
-    /// An app, a job or a volume, or the id of a backup.
-    #[arg(value_name = "APP|VOLUME|BACKUP")]
+    /// A project, an app, a job or a volume, or the id of a backup. The volumes of a project or an app are restored together.
+    #[arg(value_name = "PROJECT|APP|VOLUME|BACKUP")]
     pub name: String,
+    /// Further shared volumes to restore together with it.
+    #[arg(value_name = "VOLUME", conflicts_with_all = ["into", "file"])]
+    pub others: Vec<String>,
     /// Take the last backup up to this time, such as 2026-01-31T12:00:00Z, or 2d for two days ago [default: the latest].
     #[arg(long, value_name = "TIME", value_parser = past_time)]
     pub at: Option<Timestamp>,

@@ -37,6 +37,13 @@ pub struct InitArgs {
     /// Restore it as of this time [default: the latest backups].
     #[arg(long, value_name = "TIME", requires = "restore", value_parser = super::backups::past_time)]
     pub at: Option<base::time::Timestamp>,
+    /// Restore a copy beside the running cluster, which starts no app, runs no schedule, sends no alert, orders no certificate and
+    /// writes no backup.
+    #[arg(long, requires = "restore")]
+    pub rehearse: bool,
+    /// Restore no volume, and wait for the agents. Use it if only the masters are lost.
+    #[arg(long, requires = "restore", conflicts_with = "rehearse")]
+    pub state_only: bool,
     /// Also run the load balancer, which serves the routes of all apps on ports 80 and 443 of this machine.
     #[arg(long)]
     pub ingress: bool,

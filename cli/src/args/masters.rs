@@ -51,6 +51,13 @@ pub struct RestoreArgs {
     /// With a target: restore the cluster as of this time [default: the latest backups].
     #[arg(long, value_name = "TIME", value_parser = super::backups::past_time)]
     pub at: Option<base::time::Timestamp>,
+    /// With a target: make a copy beside the running cluster, which starts no app, runs no schedule, sends no alert, orders no
+    /// certificate and writes no backup.
+    #[arg(long)]
+    pub rehearse: bool,
+    /// With a target: restore no volume, and wait for the agents. Use it if only the masters are lost.
+    #[arg(long, conflicts_with = "rehearse")]
+    pub state_only: bool,
     /// Name of the first master of the new cluster.
     #[arg(long)]
     pub name: String,

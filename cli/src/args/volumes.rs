@@ -48,7 +48,7 @@ pub enum VolumesVerb {
     Copies,
     /// Restart a task with a copy that is set aside, on the machine that has it.
     #[command(
-        after_help = "Example:\n  clusterctl volumes use copy-0f4a3c5e8d\n\nThe data that the task has now is set aside in turn."
+        after_help = "Example:\n  clusterctl volumes use copy-0f4a3c5e8d\n\nThe data that the task has now is set aside in turn. Connected volumes switch to their copies of the same instant."
     )]
     Use {
         /// The id of the copy, as `clusterctl volumes` shows it.
@@ -133,9 +133,16 @@ pub enum VolumesVerb {
     Failover(FailoverArgs),
     /// Delete a copy that is set aside, or a shared volume that no app mounts, with its data.
     #[command(
-        after_help = "Example:\n  clusterctl volumes remove /shop/db_data\n  clusterctl volumes remove copy-0f4a3c5e8d"
+        after_help = "Example:\n  clusterctl volumes remove /shop/db_data\n  clusterctl volumes remove copy-0f4a3c5e8d\n  \
+                      clusterctl volumes remove /shop --copies"
     )]
-    Remove(VolumeArg),
+    Remove {
+        #[command(flatten)]
+        volume: VolumeArg,
+        /// Keep the volumes, and delete all copies of this volume, app or project that are set aside.
+        #[arg(long)]
+        copies: bool,
+    },
     /// Stop a backup, a restore or a move, or dismiss the failure of the last one. The data stays as it is.
     #[command(after_help = "Example:\n  clusterctl volumes cancel /db")]
     Cancel(VolumeArg),

@@ -8,17 +8,42 @@ use backups::{Repository, Watch};
 use base::time::Timestamp;
 use master::backup::BackupHeader;
 use master::recovery::{self, NewCluster, RestoredKeys};
+use master::scheduled_backups::{RestoreMode, restored_cluster};
 use spec::backups::{BackupSnapshot, BackupSubject, KEYS_FILE, STATE_FILE};
 
 use crate::backup_target;
 
-/// What follows a restore.
-pub const NEXT: &str = "Volumes and uploads are restored as agents join, and apps wait for them: `clusterctl backups` shows the progress.";
+/// Returns the mode that the flags `--rehearse` and `--state-only` choose.
+pub fn mode(rehearses: bool, is_state_only: bool) -> RestoreMode {
+    match (rehearses, is_state_only) {
+        (true, _) => RestoreMode::Rehearsal,
+        (_, true) => RestoreMode::StateOnly,
+        _ => RestoreMode::LostCluster,
+    }
+}
+
+/// Says what follows a restore.
+pub fn next(mode: RestoreMode) -> &'static str {
+    match mode {
+        RestoreMode::LostCluster => {
+            "Volumes and uploads are restored as agents join, and apps wait for them: `clusterctl backups` shows the progress."
+        }
+        RestoreMode::Rehearsal => {
+            "This is a rehearsal. Volumes and uploads are restored as agents join: `clusterctl backups` shows the progress. All \
+             apps are suspended until you scale or deploy them."
+        }
+        RestoreMode::StateOnly => {
+            "Apps wait for the agents that have their volumes. If this master has a new address, set it as `masters` in \
+             /etc/gantry/agent.conf on their machines, and restart gantry-agent there."
+        }
+    }
+}
 
 /// Writes the data directory of the master `name`.
 pub fn restore(
     location: &str,
     at: Option<Timestamp>,
+    mode: RestoreMode,
     dir: &Path,
     name: &str,
     epoch_min: u32,
@@ -35,8 +60,7 @@ pub fn restore(
             format!("cannot read the backup of {}; --at takes an earlier one", snapshot.at)
         })?;
     }
-    let (backup, keys) =
-        master::scheduled_backups::recovered_cluster(&snapshot, files, target, &password, at.is_some())?;
+    let (backup, keys) = restored_cluster(&snapshot, files, target, &password, at.is_some(), mode)?;
     let epoch_min = epoch_min.max(recovery::epoch_at(system::clock::now()));
     Ok(recovery::restore(backup.as_slice(), dir, name, epoch_min, RestoredKeys::Known(keys))?)
 }

@@ -19,8 +19,8 @@ pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let (file, name, dir) = (args.file.display(), &args.name, args.data_dir.display());
     let is_target = args.file.is_dir() || file.to_string().starts_with("s3:");
     anyhow::ensure!(
-        is_target || args.at.is_none(),
-        "--at is for a bucket or a directory, and {file} is neither"
+        is_target || args.at.is_none() && !args.rehearse,
+        "--at and --rehearse are for a bucket or a directory, and {file} is neither"
     );
     anyhow::ensure!(
         !is_target || args.ca_key.is_none() && !args.new_ca,
@@ -32,8 +32,9 @@ pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {
         None => RestoredKeys::Nothing,
     };
     let epoch_min = args.epoch.max(recovery::epoch_at(clock::now()));
+    let mode = super::lost_cluster::mode(args.rehearse, args.state_only);
     let restored = if is_target {
-        super::lost_cluster::restore(&file.to_string(), args.at, &args.data_dir, name, epoch_min)
+        super::lost_cluster::restore(&file.to_string(), args.at, mode, &args.data_dir, name, epoch_min)
     } else {
         let open = File::open(&args.file).with_context(|| format!("cannot open {file}"))?;
         recovery::restore(BufReader::new(open), &args.data_dir, name, epoch_min, keys).map_err(Into::into)
@@ -48,7 +49,9 @@ pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {
         YELLOW.render_reset(),
         head.at
     );
-    terminal::print_styled_error(&warning);
+    if !args.rehearse {
+        terminal::print_styled_error(&warning);
+    }
     let next = NextSteps::new(name, &args.data_dir, &cluster.former_masters);
     if output == Output::Json {
         let text = json!({
@@ -65,7 +68,7 @@ pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {
             "Restart each agent with a new token (`clusterctl token create agent`). Secrets are still listed, but cannot be \
              read: put each one again (`clusterctl secret put NAME`) before its tasks are replaced."
         }
-        false if is_target => super::lost_cluster::NEXT,
+        false if is_target => super::lost_cluster::next(mode),
         false => "Agents that know one of the addresses come by themselves.",
     };
     println!(

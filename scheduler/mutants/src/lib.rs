@@ -77,6 +77,10 @@ pub enum Mutant {
     ForgetShrinking,
     /// A volume is backed up once the app that has excluded it is removed.
     ForgetExclusion,
+    /// Each volume of a lost cluster gets its own last backup, although a round has ended between two connected ones.
+    MixInstants,
+    /// A rehearsal acts like the cluster that it is a copy of.
+    RehearseLive,
     /// The source of a move expires although the agent of the copy in use is gone.
     ExpireLastCopy,
     /// A failover forgets the tasks that were given up without a lease.

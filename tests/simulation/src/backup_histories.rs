@@ -1,12 +1,14 @@
 //! I58: a cluster prunes only its own backups and never the last of a subject, and after its loss no task starts without its data.
 //! The last backup before a wipe is kept and reported for two days.
-//! A volume stays excluded from backups after its apps are removed.
+//! A volume stays excluded from backups after its apps are removed. Connected volumes return as of one instant, and a rehearsal starts
+//! and saves nothing.
 //!
 //! These histories run on one state, as those of volumes do. Rounds succeed or fail while days pass, and the cluster is lost and
 //! comes back from its last saved state. The state, the plan and the retention rule are the product's.
 
 use std::collections::BTreeMap;
 
+use base::ids::DeploymentId;
 use serde_json::json;
 use spec::backups::{BackupSnapshot, BackupSubject, RECENT_SECONDS, Retention};
 use spec::task::volumes::VolumeKey;
@@ -65,7 +67,8 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
             ));
         }
     }
-    history.change_exclusions()
+    history.change_exclusions()?;
+    history.rehearse()
 }
 
 impl BackupHistory {
@@ -90,6 +93,52 @@ impl BackupHistory {
             }
         }
         Ok(())
+    }
+
+    /// Saves two connected volumes in rounds that may end after the first, and restores the cluster as a rehearsal.
+    fn rehearse(&mut self) -> Result<(), String> {
+        let document = json!({"id": "/bank/db", "container": {"docker": {"image": "bank"}},
+            "sharedVolumes": [{"name": "data", "target": "/data"}, {"name": "wal", "target": "/wal"}]});
+        self.cluster.settle(vec![
+            spec::app::create(&document, &spec::validation::features::Features::default())
+                .expect("it is valid"),
+        ]);
+        let claims = ["/bank/data", "/bank/wal"].map(|id| {
+            let (volume, step) =
+                (VolumeKey::first_of_shared(id), VolumeStep::Create { on: self.cluster.agent(0) });
+            self.cluster.run(Command::Volume(VolumeCommand { volume, id: 0, step }));
+            self.cluster.state.shared_claim(id).expect("it was created").clone()
+        });
+        let mut last_whole = None;
+        for round in 0..4 {
+            self.cluster.advance(1_000);
+            let at = base::time::Timestamp::from_millis(self.cluster.at);
+            let saved = if round > 0 && self.rng.bool() { &claims[..1] } else { &claims[..] };
+            last_whole = (saved.len() == claims.len()).then_some(at).or(last_whole);
+            self.snapshots.extend(saved.iter().map(|claim| BackupSnapshot {
+                id: String::new(),
+                subject: BackupSubject::Volume(claim.key()),
+                origin: String::new(),
+                at,
+                bytes: 0,
+            }));
+        }
+        let state = &mut self.cluster.state;
+        state.begin_recovery(String::new(), None);
+        state.begin_rehearsal(DeploymentId(Default::default())).map_err(|reason| reason.to_string())?;
+        self.cluster.state = State::restore(state.snapshot()).map_err(|error| error.to_string())?;
+        self.cluster.run(Command::Backup(BackupCommand::BeginRound));
+        let state = &self.cluster.state;
+        let instants =
+            claims.map(|claim| Some(state.backup_after_loss(&claim, &self.snapshots, u64::MAX)?.at));
+        if instants != [last_whole; 2] {
+            return Err(format!("connected volumes return as of {instants:?} instead of {last_whole:?}"));
+        }
+        let is_running = state.apps.values().any(|entry| !entry.is_removed && entry.app.instances > 0);
+        match is_running || !state.due_backups(state.now).is_empty() {
+            true => Err("a rehearsal starts an app or writes a backup".to_owned()),
+            false => Ok(()),
+        }
     }
 
     fn join(&mut self) {

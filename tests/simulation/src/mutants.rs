@@ -55,6 +55,8 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::ForgetUnrestored), 10),
     (SimMutant::Master(MasterMutant::ForgetShrinking), 30),
     (SimMutant::Master(MasterMutant::ForgetExclusion), 10),
+    (SimMutant::Master(MasterMutant::MixInstants), 10),
+    (SimMutant::Master(MasterMutant::RehearseLive), 5),
     (SimMutant::Master(MasterMutant::ExpireLastCopy), 30),
     (SimMutant::Master(MasterMutant::ForgetStrayWriter), 30),
     (SimMutant::Master(MasterMutant::ShortLease), 10),

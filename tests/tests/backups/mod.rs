@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use gantry_tests::in_namespace;
 use gantry_tests::machines::SeparateMachines;
-use harness::{S3Server, cargo, docker, programs_dir, wait_for, wait_until};
+use harness::{Daemon, S3Server, cargo, docker, programs_dir, wait_for, wait_until};
 
 /// Gives a machine system directories of its own, with `clusterctl` and a stand-in for systemd.
 const BARE_MACHINE: &str = r#"
@@ -176,6 +176,57 @@ fn a_directory_brings_back_a_file_a_volume_and_a_lost_cluster() -> anyhow::Resul
         site.exec(1, "echo last > /data/rows")?;
         site.run(1, "clusterctl backups run /shop/db --detach; clusterctl compose -p shop down -v")?;
         assert_eq!(site.run(1, "clusterctl backups restore /shop/data --path data/rows --file -")?, "last\n");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_rehearsal_acts_on_nothing_and_a_lost_master_returns_to_the_data_of_its_agent() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let directory = tempfile::tempdir_in("/var/tmp")?;
+        let target = directory.path().display();
+        let site = Site::new(scratch, &["live", "copy"])?;
+        let pings = ["live", "copy"].map(|name| scratch.join(format!("{name}-pings.log")));
+        let _receivers = (site.0.machines.iter().zip(&pings))
+            .map(|(machine, log)| {
+                Daemon::start(machine.command("python3").args(["-um", "http.server", "9000"]), log)
+            })
+            .collect::<anyhow::Result<Vec<_>>>()?;
+        let has_ping =
+            |machine: usize| fs::read_to_string(&pings[machine]).is_ok_and(|log| log.contains("/alive"));
+        site.init(0..1, "")?;
+        site.deploy()?;
+        site.run(
+            0,
+            "clusterctl notify add http://127.0.0.1:9000/alive --kind heartbeat --after 10s || true",
+        )?;
+        site.run(0, "clusterctl run --detach --name billing --retries 9 -- sleep 1000")?;
+        site.run(0, &format!("clusterctl backups enable {target}"))?;
+        wait_for("a ping", || Ok(has_ping(0)))?;
+        site.exec(0, "echo late >> /data/rows")?;
+        let files = || site.run(0, &format!("find {target} -type f | sort"));
+        let before = files()?;
+
+        site.init(1..2, &format!("--restore {target} --rehearse"))?;
+        let json = |verb: &str| site.run(1, &format!("clusterctl --output json {verb} || true"));
+        wait_for("the volumes", || Ok(site.run(1, "clusterctl backups")?.matches("restoring").count() == 1))?;
+        assert_eq!(json("tasks")?.trim(), "[]");
+        assert!(json("status")?.contains("this cluster is a rehearsal"));
+        for verb in ["run", "disable", "enable --keep-last 1"] {
+            assert_fails(site.run(1, &format!("clusterctl backups {verb}")), "is a rehearsal");
+        }
+        site.run(1, "clusterctl scale /shop/db 1")?;
+        assert_eq!(site.exec(1, "cat /data/rows")?, "first\n");
+        assert!(!has_ping(1) && !json("tasks")?.contains("billing"));
+        assert_eq!(files()?, before);
+
+        let (name, data) = (site.0.machines[0].ip, "/var/lib/gantry");
+        let master = r"$(ss -Hltnp sport = :5050 | sed 's/.*pid=\([0-9]*\).*/\1/')";
+        site.run(0, &format!("kill -9 {master}; sleep 1; find {data}/ -mindepth 1 -delete"))?;
+        site.run(0, &format!("clusterctl restore {target} --state-only --name {name} --data-dir {data}"))?;
+        site.run(0, "systemctl enable --now gantry-master")?;
+        wait_until("the database", || site.exec(0, "true"))?;
+        assert_eq!(site.exec(0, "cat /data/rows")?, "first\nlate\n");
         Ok(())
     })
 }

@@ -48,13 +48,14 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
     check_ports(*ip, options)?;
     if let Some(target) = restore {
         let name = options.name.clone().unwrap_or_else(|| ip.to_string());
+        let mode = crate::daemon::lost_cluster::mode(args.rehearse, args.state_only);
         let (head, cluster) =
-            crate::daemon::lost_cluster::restore(target, *at, Path::new(MASTER_DATA), &name, 0)?;
+            crate::daemon::lost_cluster::restore(target, *at, mode, Path::new(MASTER_DATA), &name, 0)?;
         terminal::announce(&format!(
             "Restored the cluster as of {}, with {} apps. {}",
             head.at,
             cluster.apps,
-            crate::daemon::lost_cluster::NEXT
+            crate::daemon::lost_cluster::next(mode)
         ));
     }
 

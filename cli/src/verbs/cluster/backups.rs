@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use api::{BackupChange, BackupList, BackupStatus, BackupSubjectInfo, BackupSummary, VolumeInfo, VolumeList};
+use api::{BackupChange, BackupList, BackupStatus, BackupSubjectInfo, BackupSummary, VolumeList};
 use base::time::Timestamp;
 use client::{MasterClient, Method};
 use indicatif::HumanBytes;
@@ -225,7 +225,7 @@ pub fn summary_line(summary: &BackupSummary, now: Timestamp) -> String {
 }
 
 async fn restore(master: &MasterClient, output: Output, args: RestoreBackupArgs) -> anyhow::Result<()> {
-    let name = ("name", Some(args.name));
+    let name = ("name", Some([vec![args.name], args.others].concat().join(",")));
     let at = ("at", args.at.map(|at| at.to_string()));
     if let Some(file) = args.file {
         return download(
@@ -245,11 +245,7 @@ async fn restore(master: &MasterClient, output: Output, args: RestoreBackupArgs)
         answer = master.transfer_json(Method::POST, &path, TransferBody::default) => answer?,
         never = show_restores(master) => match never {},
     };
-    let after: VolumeInfo = parse(&answer)?;
-    match before.iter().find(|volume| short_task(&volume.task_id) == short_task(&after.task_id)) {
-        Some(before) => volumes::finish(master, output, before, answer, args.detach).await,
-        None => volumes::finish(master, output, &after, answer, true).await,
-    }
+    volumes::finish_restore(master, output, &before, answer, args.detach).await
 }
 
 async fn show_restores(master: &MasterClient) -> std::convert::Infallible {

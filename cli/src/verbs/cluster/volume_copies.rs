@@ -1,12 +1,18 @@
-//! The part of `clusterctl volumes` that lists the copies that are set aside, and finds one.
+//! The part of `clusterctl volumes` that lists the copies that are set aside, finds one, and deletes several.
 
+use std::path::Path;
+
+use anyhow::{bail, ensure};
 use api::{VolumeCopyInfo, VolumeCopyList};
-use client::MasterClient;
+use client::{MasterClient, Method};
 use serde_json::{Value, json};
 use system::clock::now;
+use transfer::TransferBody;
 
-use crate::args::{RED, YELLOW};
-use crate::output::table::{age, paint, table, time_until};
+use crate::args::{Output, RED, YELLOW};
+use crate::output::table::{age, paint, print_json, table, time_until};
+use crate::output::terminal;
+use crate::verbs::changes::apply::confirm;
 use crate::verbs::ids::url_segment;
 use crate::verbs::listing::take_field;
 
@@ -24,6 +30,31 @@ pub(super) async fn find(master: &MasterClient, id: &str) -> anyhow::Result<Opti
     }
     let list: Option<VolumeCopyList> = master.get_optional(PATH).await?;
     Ok(list.into_iter().flat_map(|list| list.copies).find(|copy| copy.id == id))
+}
+
+/// Deletes the copies of all that is at or below a path, unless one of them is the way back to data that is unavailable.
+pub(super) async fn remove_all(master: &MasterClient, output: Output, name: &str) -> anyhow::Result<()> {
+    let path = Path::new("/").join(name);
+    let VolumeCopyList { mut copies } = master.get(PATH).await?;
+    copies.retain(|copy| !name.is_empty() && Path::new("/").join(&copy.owner).starts_with(&path));
+    ensure!(!copies.is_empty(), "no copy of {name} is set aside; `clusterctl volumes` lists those that are");
+    if let Some(VolumeCopyInfo { id, owner, .. }) = copies.iter().find(|copy| copy.offered) {
+        bail!(
+            "nothing was deleted: the data of {owner} is unavailable, and `clusterctl volumes use {id}` brings it back"
+        );
+    }
+    let question = format!(
+        "Delete {} copies of {name}, which may have writes that exist nowhere else? [y/N]",
+        copies.len()
+    );
+    ensure!(confirm(&question).await?, "nothing was deleted");
+    for copy in &copies {
+        master.transfer_json::<Value>(Method::DELETE, &path_of(&copy.id), TransferBody::default).await?;
+        if output == Output::Table {
+            terminal::print(&format!("{}, a copy of {} on {}, is deleted", copy.id, copy.owner, copy.host));
+        }
+    }
+    if output == Output::Json { print_json(&serde_json::to_value(copies)?) } else { Ok(()) }
 }
 
 pub(super) fn path_of(id: &str) -> String {
@@ -58,7 +89,7 @@ pub(super) fn lines(copies: Vec<VolumeCopyInfo>) -> Vec<String> {
     let mut lines = rows.lines(&[3], "no copies are set aside");
     if copies.iter().any(|copy| copy.expires_at.is_none()) {
         lines.push(
-            "to use, download or delete one: clusterctl volumes use COPY | backup COPY FILE | remove COPY"
+            "to use, download or delete one: clusterctl volumes use COPY | backup COPY FILE | remove COPY; to delete all: remove NAME --copies"
                 .to_owned(),
         );
     }

@@ -49,10 +49,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
             }
             let before = master.get::<VolumeList>("/v1/volumes").await?.volumes;
             let answer: Value = master.transfer_json(Method::POST, &path, TransferBody::default).await?;
-            let after: VolumeInfo = parse(&answer)?;
-            let instance = short_task(&after.task_id);
-            let before = before.iter().find(|volume| short_task(&volume.task_id) == instance);
-            finish(master, output, before.unwrap_or(&after), answer, detach).await
+            finish_restore(master, output, &before, answer, detach).await
         }
         VolumesVerb::Backup { volume, file, live, snapshot, max_pause, force } => {
             let file = (file != "-").then(|| PathBuf::from(file));
@@ -74,17 +71,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
             let volume = find(master, &volume.volume).await?;
             let answer =
                 restore(master, &path_with_target(master, &volume, "restore", to).await?, &file).await?;
-            let all = master.get::<VolumeList>("/v1/volumes").await?.volumes;
-            let apps = volume.shared_by.iter().flatten();
-            let apart =
-                apps.flat_map(|app| mounted_by(&all, app)).find(|other| answer["agentId"] != other.agent_id);
-            if let Some(other) = apart {
-                terminal::print_error(&format!(
-                    "note: its apps wait for {}, which is on {}: restore that to the same machine",
-                    other.owner, other.host
-                ));
-            }
-            finish(master, output, &volume, answer, detach || apart.is_some()).await
+            finish_restore(master, output, &[volume], answer, detach).await
         }
         VolumesVerb::Mirror(args) => mirrors::mirror(master, output, args).await,
         VolumesVerb::Failover(args) => mirrors::fail_over(master, output, args).await,
@@ -98,7 +85,10 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
             let answer = master.call(Method::POST, &format!("{}/revert", path_of(&volume)), None).await?;
             finish(master, output, &volume, answer, false).await
         }
-        VolumesVerb::Remove(volume) => {
+        VolumesVerb::Remove { volume, copies: true } => {
+            volume_copies::remove_all(master, output, &volume.volume).await
+        }
+        VolumesVerb::Remove { volume, copies: false } => {
             let (answer, name): (Value, _) = match volume_copies::find(master, &volume.volume).await? {
                 Some(copy) => {
                     let path = volume_copies::path_of(&copy.id);
@@ -372,8 +362,49 @@ fn copy_uncompressed(archive: impl Read, out: &mut dyn Write) -> io::Result<()> 
     }
 }
 
+/// Like [`finish`], for a restore that has switched the volume in `answer`, and perhaps others of those that existed `before`.
+pub(super) async fn finish_restore(
+    master: &MasterClient,
+    output: Output,
+    before: &[VolumeInfo],
+    answer: Value,
+    detach: bool,
+) -> anyhow::Result<()> {
+    let earlier = |volume: &VolumeInfo| {
+        before.iter().find(|earlier| short_task(&earlier.task_id) == short_task(&volume.task_id))
+    };
+    let first: VolumeInfo = parse(&answer)?;
+    let all = master.get::<VolumeList>("/v1/volumes").await?.volumes;
+    let others = Vec::from_iter(all.iter().filter(|volume| {
+        short_task(&volume.task_id) != short_task(&first.task_id)
+            && earlier(volume)
+                .is_some_and(|earlier| earlier.previous_hosts.len() < volume.previous_hosts.len())
+    }));
+    let apart = others.iter().copied().chain([&first]).find_map(|volume| {
+        let beside = volume.shared_by.iter().flatten().flat_map(|app| mounted_by(&all, app));
+        beside.into_iter().find(|other| other.agent_id != volume.agent_id)
+    });
+    if let Some(VolumeInfo { owner, host, .. }) = apart {
+        terminal::print_error(&format!(
+            "note: its apps wait for {owner}, which is on {host}: restore that to the same machine"
+        ));
+    }
+    let detach = detach || apart.is_some() || earlier(&first).is_none();
+    finish(master, output, earlier(&first).unwrap_or(&first), answer, detach).await?;
+    for volume in others.into_iter().filter(|_| output == Output::Table || !detach) {
+        let answer = match earlier(volume).filter(|_| !detach) {
+            Some(earlier) => await_transfer(master, output, earlier).await?,
+            None => serde_json::to_value(volume)?,
+        };
+        if output == Output::Table {
+            print_place(&parse(&answer)?, detach);
+        }
+    }
+    Ok(())
+}
+
 /// Waits for the end of a transfer unless `detach`, and says where the volume is. `before` is the volume before the transfer.
-pub(super) async fn finish(
+async fn finish(
     master: &MasterClient,
     output: Output,
     before: &VolumeInfo,
@@ -386,14 +417,17 @@ pub(super) async fn finish(
     if output == Output::Json {
         return print_json(&answer);
     }
-    let volume: VolumeInfo = parse(&answer)?;
-    let place = format!("the volumes of {} are on {}", name_of(&volume), volume.host);
-    terminal::print(&match activity(&volume).as_str() {
+    print_place(&parse(&answer)?, detach);
+    Ok(())
+}
+
+fn print_place(volume: &VolumeInfo, detach: bool) {
+    let place = format!("the volumes of {} are on {}", name_of(volume), volume.host);
+    terminal::print(&match activity(volume).as_str() {
         "" if !detach => format!("{place}; the earlier copy is set aside, and `clusterctl volumes` lists it"),
         "" => place,
         activity => format!("{place}; {activity}"),
     });
-    Ok(())
 }
 
 /// Waits until a transfer has ended and, if the volume had a task, until the next one is healthy. Returns the volume.

@@ -185,7 +185,15 @@ async fn start_stopped(
     let is_stopped =
         |task: &api::TaskInfo| services::state_of(task) == "exited" && task.outdated != Some(true);
     let mut stopped = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
-    stopped.retain(|app| ids.contains(&app.definition.id) && app.tasks.iter().flatten().any(is_stopped));
+    // A restore or a move removes the stopped container of a service.
+    let was_removed = |app: &services::Service| {
+        app.finished.as_ref().is_some_and(|finished| finished.succeeded >= app.definition.instances)
+            && !app.definition.run_to_completion
+            && !app.definition.shared_volumes.is_empty()
+    };
+    stopped.retain(|app| {
+        ids.contains(&app.definition.id) && (app.tasks.iter().flatten().any(is_stopped) || was_removed(app))
+    });
     control::apply_within(master, stopped, &TaskControl::Start, args.wait, args.wait_timeout, lines).await
 }
 

@@ -62,6 +62,23 @@ impl SetAsideCopy {
         (self.left_at.is_some() || !self.stored.label.is_superseded, self.left_at.or(written_at))
     }
 
+    /// Whether `other` is the copy of a connected volume that tasks have used, or would have used, together with this one.
+    pub fn belongs_with(&self, state: &State, other: &Self) -> bool {
+        // What follows the id of a shared volume in the key of a copy is the number of the transfer that has written it.
+        fn number(copy: &SetAsideCopy) -> Option<&str> {
+            Some(copy.stored.label.key.as_ref()?.member.split_once('.').map_or("", |(_, number)| number))
+        }
+        let is_same_instant = self.left_at == other.left_at
+            && (self.left_at.is_some() || number(self).is_some() && number(self) == number(other));
+        let is_connected = |claim: &Arc<VolumeClaim>| {
+            state.connected_volumes(claim)[1..].iter().any(|theirs| other.volume == Some(theirs.key()))
+        };
+        self.agent == other.agent
+            && is_same_instant
+            && !other.stored.label.is_incomplete
+            && self.volume.as_ref().and_then(|key| state.volumes.get(key)).is_some_and(is_connected)
+    }
+
     /// Whether a client with a token for this group sees it.
     pub fn is_visible_in(&self, group: &GroupId) -> bool {
         group.is_root() || self.owner().is_some_and(|key| key.is_in(group))

@@ -36,8 +36,22 @@ pub(super) fn problems(view: ClusterView<'_>) -> Vec<Problem> {
             reason,
         ))
     });
+    let rehearsal = backups.is_rehearsal.then(|| {
+        let name = "cluster".to_owned();
+        Problem::new(
+            Severity::Notice,
+            ProblemKind::Backup,
+            name,
+            ProblemCause::Restore,
+            ProblemReason::Rehearsal,
+        )
+    });
     let mut seen = std::collections::BTreeSet::new();
-    awaited.chain(failed).filter(|problem| seen.insert((problem.name.clone(), problem.cause))).collect()
+    awaited
+        .chain(failed)
+        .chain(rehearsal)
+        .filter(|problem| seen.insert((problem.name.clone(), problem.cause)))
+        .collect()
 }
 
 fn reason(view: ClusterView<'_>, backups: &Backups, subject: &BackupSubject) -> Option<ProblemReason> {

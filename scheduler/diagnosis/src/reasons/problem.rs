@@ -229,6 +229,11 @@ pub enum ProblemReason {
     #[error("its tasks wait until its data is restored: {}", .0.as_deref().unwrap_or("that is in progress"))]
     AwaitsBackup(Option<String>),
     #[error(
+        "this cluster is a rehearsal: it runs no schedule, sends no alert, orders no certificate and writes no backup. Apps start when you \
+         scale or deploy them"
+    )]
+    Rehearsal,
+    #[error(
         "its data is unavailable or outdated. The newest copy is on {host}, last written at {written_at}; to do: `clusterctl volumes \
          use {copy}` switches to it"
     )]

@@ -46,6 +46,9 @@ pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
 }
 
 async fn tell_agents(cluster: &MasterContext) {
+    if cluster.state().is_rehearsal() {
+        return std::future::pending().await;
+    }
     let mut last = settings(cluster);
     let mut told = BTreeMap::<AgentId, Instant>::new();
     loop {

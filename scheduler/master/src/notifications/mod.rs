@@ -50,7 +50,7 @@ async fn follow_log(cluster: &Arc<MasterContext>) {
     let mut ticks = tokio::time::interval(TICK);
     loop {
         let current = cluster.state().alerting.channels.clone();
-        if !current.ptr_eq(&channels) {
+        if !current.ptr_eq(&channels) && !cluster.state().is_rehearsal() {
             channels = current;
             workers.retain(|id, _| channels.values().any(|channel| channel.id == *id));
             for (name, channel) in &channels {

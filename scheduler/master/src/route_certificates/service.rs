@@ -104,6 +104,7 @@ pub(super) fn plan_round(cluster: &MasterContext, state: &State, now: Timestamp)
     };
     for (host, work) in state.certificate_work(&needs, now) {
         match work {
+            CertificateWork::Order if state.is_rehearsal() => {}
             CertificateWork::Order => round.due.push(host),
             _ if round.commands.len() >= COMMANDS_MAX => {}
             CertificateWork::Issue => match stored::issue(&authority, &key, host, now) {

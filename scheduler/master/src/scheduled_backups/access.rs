@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use base::ids::DeploymentId;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use identity::ClusterKey;
 use identity::request::ClusterKeys;
@@ -45,14 +46,37 @@ pub async fn set_target(
     Ok(())
 }
 
+/// What a cluster does that starts from the state in a repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreMode {
+    /// It takes all machines for gone, and restores their data.
+    LostCluster,
+    /// The same, beside the cluster that it is a copy of.
+    Rehearsal,
+    /// It waits for the agents, which have their data.
+    StateOnly,
+}
+
 /// Turns the two files of a cluster's snapshot into a backup and keys for [`crate::recovery::restore`]. That cluster restores its
 /// data from `target`: the latest, or with `is_pinned` that of the snapshot's time.
 pub fn recovered_cluster(
+    snapshot: &BackupSnapshot,
+    files: [Vec<u8>; 2],
+    target: BackupTarget,
+    password: &str,
+    is_pinned: bool,
+) -> io::Result<(Vec<u8>, ClusterKeys)> {
+    restored_cluster(snapshot, files, target, password, is_pinned, RestoreMode::LostCluster)
+}
+
+/// Like [`recovered_cluster`], in any mode.
+pub fn restored_cluster(
     snapshot: &BackupSnapshot,
     [state, sealed_keys]: [Vec<u8>; 2],
     target: BackupTarget,
     password: &str,
     is_pinned: bool,
+    mode: RestoreMode,
 ) -> io::Result<(Vec<u8>, ClusterKeys)> {
     let password_key = ClusterKey::from_password(password, target.key.as_bytes());
     let keys: Option<ClusterKeys> =
@@ -63,7 +87,14 @@ pub fn recovered_cluster(
     let reader = BackupReader::open(state.as_slice()).map_err(io::Error::other)?;
     let mut header = reader.header().clone();
     let mut state = reader.into_state().map_err(io::Error::other)?;
-    state.begin_recovery(snapshot.id.clone(), is_pinned.then_some(snapshot.at));
+    match mode {
+        RestoreMode::StateOnly => state.end_saved_round(),
+        _ => state.begin_recovery(snapshot.id.clone(), is_pinned.then_some(snapshot.at)),
+    }
+    if mode == RestoreMode::Rehearsal {
+        let refused = |reason| io::Error::other(format!("its apps cannot be suspended: {reason}"));
+        state.begin_rehearsal(DeploymentId(uuid::Uuid::from_u128(fastrand::u128(..)))).map_err(refused)?;
+    }
     if let Some(backups) = state.backups.as_mut().map(Arc::make_mut) {
         // The repository may have been copied, or have got other credentials.
         BackupSecrets { target, password_key }.store(&keys.cluster_key, &mut backups.settings);

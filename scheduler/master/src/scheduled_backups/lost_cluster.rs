@@ -113,12 +113,9 @@ async fn restore_volume(
     claim: &VolumeClaim,
     snapshots: &TransferResult<Vec<BackupSnapshot>>,
 ) -> TransferResult<()> {
-    let subject = BackupSubject::Volume(claim.key());
     let until = backups.recovery.until_millis.unwrap_or(u64::MAX);
     let snapshots = snapshots.as_ref().map_err(Clone::clone)?;
-    let Some(latest) =
-        snapshots.iter().rfind(|snapshot| snapshot.subject == subject && snapshot.at.millis() <= until)
-    else {
+    let Some(latest) = cluster.state().backup_after_loss(claim, snapshots, until) else {
         return Err(refused(format!(
             "it has no backup. Once the other volumes are back, `clusterctl agents remove {} --wipe` starts it empty",
             claim.agent
@@ -130,5 +127,5 @@ async fn restore_volume(
     })?;
     let transfer = ServedTransfer::new(cluster, claim.key());
     commit(cluster, transfer.begin(VolumeTransferKind::Restore, Some(to))).await?;
-    RemoteRepository::of(cluster, &backups.settings)?.restore(&transfer, latest.id.clone()).await
+    RemoteRepository::of(cluster, &backups.settings)?.restore(&transfer, latest.id).await
 }

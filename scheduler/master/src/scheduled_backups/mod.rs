@@ -6,6 +6,6 @@ mod lost_cluster;
 mod repository;
 mod rounds;
 
-pub use access::{recovered_cluster, set_target};
+pub use access::{RestoreMode, recovered_cluster, restored_cluster, set_target};
 pub use repository::RemoteRepository;
 pub use rounds::run;

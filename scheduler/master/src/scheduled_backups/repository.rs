@@ -14,6 +14,7 @@ use identity::request::ClusterKeys;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use spec::backups::{BackupSnapshot, BackupTarget};
+use spec::task::volumes::VolumeKey;
 use spec::wire::Fence;
 use state::BackupSettings;
 use system::clock;
@@ -27,7 +28,7 @@ use transfer::{
 };
 
 use crate::context::MasterContext;
-use crate::volume_transfers::ServedTransfer;
+use crate::volume_transfers::{RestoreTarget, ServedTransfer};
 
 pub(super) const KEYS_PURPOSE: &str = "keys in a backup";
 const SECRETS_PURPOSE: &str = "target of backups";
@@ -148,7 +149,18 @@ impl RemoteRepository {
 
     /// Carries out a restore that has begun. Tasks keep running until all data is on the disk.
     pub async fn restore(&self, transfer: &ServedTransfer, snapshot: String) -> TransferResult<()> {
-        let fill = |agent: AgentId, directory, names, read: Arc<AtomicU64>| async move {
+        self.restore_each(transfer, |_| Some(snapshot.clone())).await
+    }
+
+    /// Like [`Self::restore`], with a snapshot for each volume of the transfer.
+    pub async fn restore_each(
+        &self,
+        transfer: &ServedTransfer,
+        snapshot_of: impl Fn(&VolumeKey) -> Option<String>,
+    ) -> TransferResult<()> {
+        let snapshot_of = &snapshot_of;
+        let fill = |RestoreTarget { volume, agent, directory, names, written_bytes: read }| async move {
+            let snapshot = snapshot_of(&volume).ok_or_else(|| refused(format!("{volume} has no backup")))?;
             if self.reaching_worker().await? != agent && self.probe(agent.clone()).await.is_err() {
                 // The data takes the way of an uploaded archive, through the leader.
                 let archive = self.download(snapshot, String::new()).await?.counted_in(read);

@@ -18,6 +18,7 @@ pub mod set_aside;
 mod usage;
 
 pub use archives::{backup, backup_snapshot, restore};
+pub(crate) use served::RestoreTarget;
 pub use served::ServedTransfer;
 pub use service::run;
 pub use usage::measure;

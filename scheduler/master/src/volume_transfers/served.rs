@@ -37,6 +37,16 @@ pub struct ServedTransfer {
     sent_bytes: Arc<AtomicU64>,
 }
 
+/// The copy that a restore fills for one volume.
+pub(crate) struct RestoreTarget {
+    pub(crate) volume: VolumeKey,
+    pub(crate) agent: AgentId,
+    pub(crate) directory: VolumeKey,
+    /// The directories that it must have.
+    pub(crate) names: Vec<String>,
+    pub(crate) written_bytes: Arc<AtomicU64>,
+}
+
 impl ServedTransfer {
     /// Prepares a new transfer, which [`Self::begin`] brings into the state.
     pub fn new(cluster: &Arc<MasterContext>, volume: VolumeKey) -> Self {
@@ -52,6 +62,12 @@ impl ServedTransfer {
     /// Returns the command that begins the transfer.
     pub fn begin(&self, kind: VolumeTransferKind, to: Option<AgentId>) -> Command {
         self.command(VolumeStep::Begin { kind, to })
+    }
+
+    /// Returns the command that adds another shared volume to a restore. Each later step concerns all of them.
+    pub fn extend(&self, volume: VolumeKey, to: Option<AgentId>) -> Command {
+        let step = VolumeStep::Begin { kind: VolumeTransferKind::Restore, to };
+        Command::Volume(VolumeCommand { volume, id: self.id, step })
     }
 
     /// Returns the command for a step.
@@ -148,23 +164,25 @@ impl ServedTransfer {
         }
     }
 
-    /// Carries out a restore that has begun. `fill` gets the target's agent, its directory, the names of the volumes, and the
-    /// counter of bytes.
+    /// Carries out a restore that has begun: fills the target of each of its volumes, and then switches all in one step.
     pub(crate) async fn restore_with<F: Future<Output = TransferResult<()>>>(
         &self,
-        fill: impl FnOnce(AgentId, VolumeKey, Vec<String>, Arc<AtomicU64>) -> F,
+        fill: impl Fn(RestoreTarget) -> F,
     ) -> TransferResult<()> {
         let restored = async {
-            let claim = self.claim()?;
-            let VolumeCopy { agent, number } = target_of(&claim)?.clone();
-            let mut filling = std::pin::pin!(fill(
-                agent,
-                claim.directory(number),
-                self.volume_names(&claim)?,
-                self.sent_bytes.clone()
-            ));
-            while tokio::time::timeout(PAUSE_MAX, &mut filling).await.ok().transpose()?.is_none() {
-                self.claim_with_transfer()?;
+            let parts = self.cluster.state().in_same_transfer(&*self.claim()?);
+            for claim in parts {
+                let VolumeCopy { agent, number } = target_of(&claim)?.clone();
+                let mut filling = std::pin::pin!(fill(RestoreTarget {
+                    volume: claim.key(),
+                    agent,
+                    directory: claim.directory(number),
+                    names: self.volume_names(&claim)?,
+                    written_bytes: self.sent_bytes.clone(),
+                }));
+                while tokio::time::timeout(PAUSE_MAX, &mut filling).await.ok().transpose()?.is_none() {
+                    self.claim_with_transfer()?;
+                }
             }
             self.hold().await?;
             self.step(VolumeStep::Switch).await

@@ -8,7 +8,7 @@ use base::ids::AgentId;
 use base::limits::TRANSFER_STALL_SECONDS;
 use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy, missing_volumes, set_aside_copies};
 use spec::wire::volume_copies::ReleaseGround;
-use state::{State, VolumeStep};
+use state::State;
 use system::clock;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -16,7 +16,7 @@ use tracing::debug;
 use transfer::{AgentCall, CopyAction, CopyCall, TransferBody, TransferError, TransferResult};
 
 use super::copy_plan;
-use super::served::{ServedTransfer, target_of};
+use super::served::{RestoreTarget, ServedTransfer};
 use crate::context::MasterContext;
 
 /// Time between two reviews while claims or inventories change, and while they do not.
@@ -106,18 +106,30 @@ pub async fn download(cluster: &MasterContext, copy: &SetAsideCopy) -> TransferR
 
 /// Carries out a restore to the agent of a copy, with that copy in place of an archive.
 pub async fn restore(transfer: ServedTransfer, copy: &SetAsideCopy) -> TransferResult<()> {
-    let switching = async {
-        let claim = transfer.claim()?;
-        let rename = CopyAction::Rename {
-            to: claim.directory(target_of(&claim)?.number),
-            names: transfer.volume_names(&claim)?,
-        };
-        call(&transfer.cluster, copy, rename).await?;
-        unlist(&transfer.cluster, copy);
-        transfer.hold().await?;
-        transfer.step(VolumeStep::Switch).await
+    restore_together(transfer, copy, &[]).await
+}
+
+/// Like [`restore`], for a transfer that also has the volumes of `others`.
+pub async fn restore_together(
+    transfer: ServedTransfer,
+    copy: &SetAsideCopy,
+    others: &[SetAsideCopy],
+) -> TransferResult<()> {
+    let cluster = &transfer.cluster;
+    let rename = |RestoreTarget { volume, directory, names, .. }| async move {
+        let copy = others.iter().find(|other| other.volume.as_ref() == Some(&volume)).unwrap_or(copy);
+        call(cluster, copy, CopyAction::Rename { to: directory, names }).await?;
+        unlist(cluster, copy);
+        Ok(())
     };
-    transfer.conclude(switching.await).await
+    transfer.restore_with(rename).await
+}
+
+/// Returns the copies that have to be used together with this one, also those that are not measured yet.
+pub fn companions(cluster: &MasterContext, copy: &SetAsideCopy) -> Vec<SetAsideCopy> {
+    let (state, _, mut copies) = review(cluster);
+    copies.retain(|other| copy.belongs_with(&state, other));
+    copies
 }
 
 async fn call(cluster: &MasterContext, copy: &SetAsideCopy, action: CopyAction) -> TransferResult {

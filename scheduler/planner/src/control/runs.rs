@@ -295,7 +295,9 @@ fn examine_job(state: &State, id: &JobId, now: Timestamp) -> RunActions {
         };
     }
     let planned = entry.and_then(|entry| Some((entry.planned_until, entry.job.active_schedule()?)));
-    let Some((planned_until, schedule)) = planned else { return RunActions::default() };
+    let Some((planned_until, schedule)) = planned.filter(|_| !state.is_rehearsal()) else {
+        return RunActions::default();
+    };
     let deadline_millis = u64::from(schedule.starting_deadline_seconds) * 1000;
     let earliest = Timestamp::from_millis(now.millis().saturating_sub(deadline_millis));
     let due = schedule.latest_run(planned_until.max(earliest), now);

@@ -81,6 +81,16 @@ fn planned_runs_begin_when_they_are_due() {
 }
 
 #[test]
+fn a_rehearsal_runs_no_schedule() {
+    let every_minute = json!({"schedules": [{"id": "s", "cron": "* * * * *"}]});
+    let mut cluster = TestCluster::with_job(1, every_minute, json!({}));
+    cluster.state.begin_rehearsal(base::ids::DeploymentId(Default::default())).unwrap();
+    cluster.change_leader();
+    cluster.run(3 * MINUTE);
+    assert!(cluster.ended().is_empty() && cluster.state.runs.is_empty());
+}
+
+#[test]
 fn the_place_of_a_finished_index_is_filled_without_a_pause() {
     let mut cluster = TestCluster::with_job(1, json!({"array": {"indexes": "1-100"}}), json!({}));
     cluster.start();

@@ -1,4 +1,6 @@
-//! Handlers of `/v1/backups`: the settings of scheduled backups, runs and checks on request, and restores.
+//! Handlers of `/v1/backups`: the settings of scheduled backups, runs and checks on request, and the choice of a backup.
+
+mod restore;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,17 +12,13 @@ use base::ids::AgentId;
 use base::limits::{BUCKET_CA_BYTES_MAX, MIRROR_PAUSE_MILLIS_MAX};
 use base::time::Timestamp;
 use master::scheduled_backups::{self, RemoteRepository};
-use spec::app::SharedVolume;
 use spec::backups::{BackupSnapshot, BackupSubject, BackupTarget, DUMP_FILE};
 use spec::job::cron::Cron;
-use spec::task::volumes::VolumeKey;
-use state::{
-    BackupCommand, BackupSettings, Backups, Command, Presence, State, VolumeClaim, VolumeCommand, VolumeStep,
-    VolumeTransferKind, short_task,
-};
+use state::{BackupCommand, BackupSettings, Backups, Command, State, VolumeClaim, short_task};
 use views::json::backups::{backup_info, backup_status, subject_info};
 
-use super::{changes, volumes};
+pub(crate) use self::restore::restore;
+use super::changes;
 use crate::context::ApiContext;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
@@ -45,8 +43,16 @@ fn settings(api: &ApiContext) -> ApiResult<BackupSettings> {
     })
 }
 
+fn check_no_rehearsal(api: &ApiContext) -> ApiResult<()> {
+    match api.cluster.state().is_rehearsal() {
+        true => Err(ApiError::conflict("This cluster is a rehearsal, so it only lists and restores backups")),
+        false => Ok(()),
+    }
+}
+
 /// `POST /v1/backups/enable`.
 pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    check_no_rehearsal(api)?;
     let invalid = |reason: String| ApiError::unprocessable(format!("Backups were not changed: {reason}"));
     let change: BackupChange = request
         .take_upload()
@@ -125,6 +131,7 @@ fn change_rules(settings: &mut BackupSettings, change: &BackupChange) -> Result<
 
 /// `POST /v1/backups/disable`.
 pub(crate) async fn disable(api: &ApiContext) -> ApiResult {
+    check_no_rehearsal(api)?;
     changes::execute(api, Command::Backup(BackupCommand::Disable)).await?;
     show(api)
 }
@@ -153,6 +160,7 @@ pub(crate) async fn check(api: &ApiContext, request: &ApiRequest) -> ApiResult {
 
 async fn queue(api: &ApiContext, command: BackupCommand, subjects: &[BackupSubject]) -> ApiResult {
     settings(api)?;
+    check_no_rehearsal(api)?;
     if api.cluster.state().backups.as_ref().is_some_and(|backups| backups.recovery.uploads.is_some()) {
         return Err(ApiError::conflict(
             "The cluster's uploads are not restored yet; `clusterctl backups` says more",
@@ -218,6 +226,11 @@ pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     Ok(response::ok(&BackupList { snapshots: snapshots.iter().map(info).collect() }))
 }
 
+fn latest_time(request: &ApiRequest) -> ApiResult<Option<Timestamp>> {
+    let at = request.query.get("at").filter(|at| !at.is_empty()).map(str::parse::<Timestamp>).transpose();
+    at.map_err(|_| ApiError::unprocessable("at must be a time such as 2026-01-31T03:00:00Z"))
+}
+
 /// Returns the last snapshot of a kind by `name` and `at`. That of another cluster must be named by its id.
 async fn choose(
     api: &ApiContext,
@@ -225,8 +238,7 @@ async fn choose(
     kind: &str,
 ) -> ApiResult<(RemoteRepository, BackupSnapshot)> {
     let name = request.query.get("name").ok_or_else(|| ApiError::unprocessable("name must be given"))?;
-    let at = request.query.get("at").filter(|at| !at.is_empty()).map(str::parse::<Timestamp>).transpose();
-    let at = at.map_err(|_| ApiError::unprocessable("at must be a time such as 2026-01-31T03:00:00Z"))?;
+    let at = latest_time(request)?;
     let (repository, mut snapshots) = named_snapshots(api, Some(name)).await?;
     snapshots.retain(|snapshot| snapshot.subject.kind() == kind && at.is_none_or(|at| snapshot.at <= at));
     let (state, origin) = (api.cluster.state(), repository.origin());
@@ -276,67 +288,15 @@ pub(crate) async fn download(api: &ApiContext, request: &ApiRequest) -> ApiResul
     ))
 }
 
-/// `POST /v1/backups/restore`.
-pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult {
-    let to = volumes::named_target(api, request)?;
-    let (repository, snapshot) = choose(api, request, "volume").await?;
-    let agent = to.clone().map_or_else(|| repository.worker(), Ok)?;
-    let claim = destination(api, &snapshot.subject, request.query.get("into"), agent).await?;
-    if let Some(lost) = api
-        .cluster
-        .state()
-        .agents
-        .get(&claim.agent)
-        .filter(|agent| to.is_none() && agent.presence == Presence::Lost)
-    {
-        return Err(ApiError::conflict(format!(
-            "Agent {} is lost. Make sure that its machine is off, and restore to another one with `--to HOST`",
-            lost.info.hostname
-        )));
-    }
-    volumes::check_answers(api, &claim.agent)?;
-    let taken =
-        format!("the data is that of backup {:.8}, without the writes since {}", snapshot.id, snapshot.at);
-    repository
-        .restore(&volumes::begin(api, &claim, VolumeTransferKind::Restore, to).await?, snapshot.id)
-        .await?;
-    Ok(response::with_warning(volumes::describe(api, &claim, StatusCode::OK)?, &taken))
-}
-
-/// Returns the volume that gets a backup. A shared one that is missing is created `on` an agent.
-async fn destination(
-    api: &ApiContext,
-    subject: &BackupSubject,
-    into: Option<&str>,
-    on: AgentId,
-) -> ApiResult<Arc<VolumeClaim>> {
-    let BackupSubject::Volume(key) = subject else { return Err(ApiError::internal()) };
-    let state = api.cluster.state();
-    let name = into.unwrap_or(subject.name());
-    let found = state
-        .volumes
-        .get(key)
-        .filter(|_| into.is_none())
-        .map_or_else(|| named_volumes(&state, name), |same| vec![same]);
-    let is_path = name.starts_with('/') && name.split('/').skip(1).all(SharedVolume::is_name);
-    match found[..] {
-        [claim] => Ok(claim.clone()),
-        [] if key.shared_id().is_some()
-            && is_path
-            && (into.is_none() || state.app_by_path(name).is_none()) =>
-        {
-            let command = VolumeCommand {
-                volume: VolumeKey::first_of_shared(name),
-                id: 0,
-                step: VolumeStep::Create { on },
-            };
-            changes::execute(api, Command::Volume(command)).await?;
-            api.cluster.state().shared_claim(name).cloned().ok_or_else(ApiError::internal)
-        }
-        [] => Err(ApiError::not_found(format!("{name} has no volume to restore into: deploy it first"))),
-        _ => Err(ApiError::conflict(format!(
-            "{name} has several volumes: pass one from `clusterctl volumes` as --into"
+/// Refuses to delete a volume whose backup somebody is waiting for.
+pub(super) fn check_not_queued(state: &State, claim: &VolumeClaim) -> ApiResult<()> {
+    let subject = subject_info(state, &BackupSubject::Volume(claim.key()));
+    match subject.state == "pending" && claim.has_data {
+        true => Err(ApiError::conflict(format!(
+            "The backup of {0} has not finished, so nothing was deleted. `clusterctl volumes remove {0}` waits for it",
+            subject.name
         ))),
+        false => Ok(()),
     }
 }
 

@@ -6,7 +6,7 @@ use api::VolumeCopyList;
 use axum::http::StatusCode;
 use diagnosis::measured::volume_copies::SetAsideCopy;
 use master::volume_transfers::set_aside;
-use state::{Presence, VolumeClaim, VolumeTransferKind};
+use state::{Presence, VolumeClaim};
 use views::json::volumes::copy_info;
 
 use super::volumes;
@@ -61,13 +61,14 @@ pub(crate) async fn backup(api: &ApiContext, id: &str) -> ApiResult {
 /// `POST /v1/volume-copies/{copyId}/use`.
 pub(crate) async fn use_copy(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let copy = find(api, id)?;
-    let claim = match request.query.get("for") {
-        Some(task) => volumes::find(api, task)?,
-        None => own_claim(api, &copy)?,
+    let (claim, others) = match request.query.get("for") {
+        Some(task) => (volumes::find(api, task)?, Vec::new()),
+        None => (own_claim(api, &copy)?, set_aside::companions(api.cluster.unrestricted(), &copy)),
     };
     volumes::check_answers(api, &claim.agent)?;
-    let transfer = volumes::begin(api, &claim, VolumeTransferKind::Restore, Some(copy.agent.clone())).await?;
-    set_aside::restore(transfer, &copy).await?;
+    let volumes = Vec::from_iter(others.iter().filter_map(|other| other.volume.clone()));
+    let transfer = volumes::begin_restore(api, &claim, volumes, Some(copy.agent.clone())).await?;
+    set_aside::restore_together(transfer, &copy, &others).await?;
     volumes::describe(api, &claim, StatusCode::OK)
 }
 

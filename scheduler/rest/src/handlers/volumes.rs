@@ -81,6 +81,24 @@ pub(super) async fn begin(
     Ok(transfer)
 }
 
+/// Begins one restore of a volume and of `others`, or of none of them.
+pub(super) async fn begin_restore(
+    api: &ApiContext,
+    claim: &VolumeClaim,
+    others: Vec<VolumeKey>,
+    to: Option<AgentId>,
+) -> ApiResult<ServedTransfer> {
+    let transfer = begin(api, claim, VolumeTransferKind::Restore, to.clone()).await?;
+    for volume in others {
+        if let Err(refusal) = changes::execute(api, transfer.extend(volume, to.clone())).await {
+            let _ended_by_the_leader =
+                changes::execute(api, transfer.command(VolumeStep::End { failure: None })).await;
+            return Err(refusal);
+        }
+    }
+    Ok(transfer)
+}
+
 /// `POST /v1/volumes/{taskId}/backup`.
 pub(crate) async fn backup(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let claim = find(api, id)?;
@@ -223,6 +241,7 @@ pub(crate) async fn move_all_from(api: &ApiContext, agent: &AgentId) -> ApiResul
 /// `DELETE /v1/volumes/{taskId}`.
 pub(crate) async fn remove(api: &ApiContext, id: &str) -> ApiResult {
     let claim = find(api, id)?;
+    super::backups::check_not_queued(&api.cluster.state(), &claim)?;
     let command = VolumeCommand { volume: claim.key(), id: 0, step: VolumeStep::Delete };
     changes::execute(api, Command::Volume(command)).await?;
     describe(api, &VolumeClaim { is_released: true, ..VolumeClaim::clone(&claim) }, StatusCode::OK)

@@ -19,6 +19,9 @@ impl ApplyContext<'_> {
         if self.state.backups.is_none() && !matches!(command, BackupCommand::Enable(_)) {
             return Outcome::Done;
         }
+        if self.state.is_rehearsal() && !matches!(command, BackupCommand::SetRecovery(_)) {
+            return Outcome::Done;
+        }
         let mut backups = self.state.backups.take().map(Arc::unwrap_or_clone).unwrap_or_default();
         let now = self.state.now;
         match command {

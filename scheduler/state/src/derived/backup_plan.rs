@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::ids::{AgentId, GroupId};
 use base::time::Timestamp;
 use mutants::Mutant;
-use spec::backups::BackupSubject;
+use spec::backups::{BackupSnapshot, BackupSubject};
 use spec::job::cron::{Cron, time_zone};
 use spec::primitives::resources::Resources;
 
@@ -35,7 +35,12 @@ impl Backups {
 
     /// Returns the time of the first scheduled round after `time`.
     pub fn round_after(&self, time: Timestamp) -> Option<Timestamp> {
-        self.settings.schedule.parse::<Cron>().ok()?.next_run(time, &time_zone("UTC")?)
+        self.settings
+            .schedule
+            .parse::<Cron>()
+            .ok()
+            .filter(|_| !self.is_rehearsal)?
+            .next_run(time, &time_zone("UTC")?)
     }
 
     fn is_due(&self, subject: &BackupSubject, record: &BackupRecord, now: Timestamp) -> bool {
@@ -130,6 +135,56 @@ impl State {
         steps
     }
 
+    /// Returns the last backup of a volume that is whole: each of `others` that belongs with it has one of the same instant. A round
+    /// may have ended between two volumes, and a database does not start on today's tables with yesterday's log.
+    ///
+    /// Volumes belong together if apps connect them, or, since those may be down, if the last backup of one was made with the other.
+    pub fn whole_backup<'a>(
+        &self,
+        claim: &VolumeClaim,
+        others: &[&VolumeClaim],
+        snapshots: &'a [BackupSnapshot],
+    ) -> Option<&'a BackupSnapshot> {
+        let backups_of = |claim: &VolumeClaim| {
+            let key = claim.key();
+            snapshots.iter().filter(move |snapshot| snapshot.subject.name() == key.owner_id())
+        };
+        let is_in = |claim: &VolumeClaim, instant: &BackupSnapshot| {
+            backups_of(claim).any(|own| own.at == instant.at && own.origin == instant.origin)
+        };
+        let connected = self.connected_volumes(claim);
+        let partners = Vec::from_iter(others.iter().filter(|other| {
+            connected.iter().any(|own| own.task == other.task)
+                || backups_of(other).next_back().is_some_and(|last| is_in(claim, last))
+        }));
+        backups_of(claim).rfind(|snapshot| {
+            partners.iter().all(|partner| is_in(partner, snapshot))
+                || mutants::is_enabled(Mutant::MixInstants)
+        })
+    }
+
+    /// Returns the backup that a volume of a lost cluster gets, from `until_millis` or earlier. Connected volumes that were never
+    /// saved together get their own last ones.
+    pub fn backup_after_loss(
+        &self,
+        claim: &VolumeClaim,
+        snapshots: &[BackupSnapshot],
+        until_millis: u64,
+    ) -> Option<BackupSnapshot> {
+        let mut set = self.connected_volumes(claim);
+        let is_of = |claim: &VolumeClaim, snapshot: &BackupSnapshot| {
+            snapshot.subject == BackupSubject::Volume(claim.key()) && snapshot.at.millis() <= until_millis
+        };
+        let is_of_set = |snapshot: &&BackupSnapshot| set.iter().any(|claim| is_of(claim, snapshot));
+        let snapshots = Vec::from_iter(snapshots.iter().filter(is_of_set).cloned());
+        set.retain(|other| {
+            !self.is_excluded_from_backups(other) && snapshots.iter().any(|it| is_of(other, it))
+        });
+        self.whole_backup(claim, &set, &snapshots)
+            .or_else(|| self.whole_backup(claim, &[], &snapshots))
+            .cloned()
+    }
+
     /// Turns a saved state into that of a cluster whose machines are all gone. `snapshot` has its uploads.
     pub fn begin_recovery(&mut self, snapshot: String, until: Option<Timestamp>) {
         let agents = self.agents.keys().cloned().collect();
@@ -145,7 +200,11 @@ impl State {
         commands.push(Command::Expunge { tasks: self.tasks.keys().cloned().collect() });
         commands.push(Command::Backup(BackupCommand::SetRecovery(Box::new(recovery))));
         self.apply(self.index + 1, CommandEntry { at: self.now, seed: self.index, commands });
-        // The state was saved in the middle of a round.
+        self.end_saved_round();
+    }
+
+    /// Forgets the steps that waited when the state was saved, which was in the middle of a round.
+    pub fn end_saved_round(&mut self) {
         if let Some(backups) = self.backups.as_mut().map(Arc::make_mut) {
             let settled =
                 |(subject, record)| (subject, BackupRecord { requests: 0, failure: None, ..record });

@@ -21,6 +21,8 @@ pub struct Backups {
     pub reads_all: bool,
     /// What is left to restore of a lost cluster.
     pub recovery: BackupRecovery,
+    /// Whether the cluster is a copy of one that may still run. It only reads the repository.
+    pub is_rehearsal: bool,
 }
 
 base::tagged_fields!(Backups {
@@ -29,6 +31,7 @@ base::tagged_fields!(Backups {
     3 records = OrdMap::new();
     4 reads_all = false;
     5 recovery = BackupRecovery::default();
+    6 is_rehearsal = false;
 });
 
 /// What `clusterctl backups enable` sets.

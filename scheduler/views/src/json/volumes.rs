@@ -58,7 +58,11 @@ pub fn volume_info(state: &State, claim: &VolumeClaim, measured: VolumeMeasureme
         container_paths: texts(volumes().map(|(path, _)| path).chain(targets)),
         size: volumes().map(|(_, volume)| volume.size).fold(0, u64::saturating_add),
         used_bytes: measured.used_bytes,
-        state: match !state.tasks_with_volumes(claim).is_empty() {
+        state: match state
+            .tasks_with_volumes(claim)
+            .iter()
+            .any(|task| task.restart_stage() != spec::wire::RestartStage::Stopped)
+        {
             _ if claim.is_released => "released",
             _ if is_lost => "lost",
             true => "used",

@@ -69,10 +69,8 @@ const FOREIGN: Line = line(
     Effect::Release(Secrets::Foreign),
 );
 pub(super) const BACKUP: Line = line("clusterctl backups run", Effect::Backup);
-const RESTORE: Line = line(
-    "sleep 5; for volume in data wal spool; do clusterctl backups restore /shop/$volume; done",
-    Effect::Restore,
-);
+const RESTORE: Line = line("sleep 5; clusterctl backups restore /shop", Effect::Restore);
+const REHEARSE: Line = line("rehearse {spare}", Effect::Machines);
 const DOWN: Line = Line { proof: "! visit '/?parts' -f", ..line("clusterctl compose down", Effect::Down) };
 const REOPEN: Line = line("clusterctl compose up", Effect::Up);
 const MOVE: Line =
@@ -94,7 +92,7 @@ const UPGRADE: Line = Line {
     ..line("~/new upgrade; ln -sf ~/new ~/bin/clusterctl", Effect::None)
 };
 
-pub(super) static ACTIONS: [Action; 14] = [
+pub(super) static ACTIONS: [Action; 15] = [
     action("release", &[RELEASE], &[]),
     action("move", &[MOVE], &[]),
     action("rollback", &[RELEASE, line("clusterctl compose rollback", Effect::Rollback)], &[]),
@@ -113,6 +111,7 @@ pub(super) static ACTIONS: [Action; 14] = [
     ),
     action("wrong-release", &[WRONG], &[FIX]),
     action("restore", &[BACKUP, RESTORE], &[]),
+    action("rehearse", &[BACKUP, REHEARSE], &[]),
     action("other-checkout", &[FOREIGN], &[FIX]),
     action("replace", &[JOIN, DRAIN, UNINSTALL], &[]),
     // A round with this step begins with a cluster of the last release.

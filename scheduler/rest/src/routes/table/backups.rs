@@ -35,9 +35,9 @@ pub(super) static ROUTES: &[Route] = &[
             |call| Box::pin(backups::list(call.api, call.request))).returns::<api::BackupList>().query(&[NAME]),
     ]),
     Route::new(Volumes, "/v1/backups/restore", VISIBLE, &[
-        change("POST", LeaderBarrier, Transfer, &[], "Replaces the data of a volume with a backup, and restarts its tasks.",
+        change("POST", LeaderBarrier, Transfer, &[], "Replaces the data of volumes with backups of one instant, and restarts their tasks. Returns the first volume.",
             |call| Box::pin(backups::restore(call.api, call.request))).returns::<api::VolumeInfo>().query(&[
-                NAME,
+                Field("name", Text, "The id of a group, an app, a job, a volume or a backup. Separate several shared volumes with commas."),
                 AT,
                 Field("into", Text, "Another app or volume that gets the data."),
                 Field("to", Text, "The id of the agent that gets it. It is required if the current one is lost."),

@@ -1,6 +1,6 @@
-//! Decides whether an instance whose task has exited gets another one, if its app has the field `restart`.
+//! Decides whether an instance whose task has exited gets another one: by the field `restart`, or because a person has stopped it.
 
-use spec::wire::TaskState;
+use spec::wire::{RestartStage, TaskState};
 
 use super::Ending;
 use crate::apply::ApplyContext;
@@ -23,17 +23,21 @@ impl ApplyContext<'_> {
             && (ending.exit.is_some() || task.app.start_on_attach)
             && !ending.unhealthy
             && matches!(ending.state, TaskState::Finished | TaskState::Failed);
-        let Some(restart) = task.app.restart.filter(|_| has_exited) else { return InstanceFate::GoesOn };
+        let restarts_max = match task.app.restart {
+            _ if self.stays_stopped(task) => None,
+            Some(restart) if has_exited => Some(restart.restarts_max()),
+            _ => return InstanceFate::GoesOn,
+        };
         let (config, now) = (task.app.config_version(), self.state.now);
         let Some(entry) = self.entry_of(&task.id).filter(|entry| !entry.is_removed) else {
             return InstanceFate::GoesOn;
         };
         let mut inputs = entry.inputs_of(config).cloned().unwrap_or_else(|| TaskInputs::new(config, now));
         let counts = &mut inputs.finished;
-        let (count, fate) = match ending.state {
-            TaskState::Finished => (&mut counts.succeeded, InstanceFate::Succeeded),
-            _ if task.crashes() >= restart.restarts_max() => (&mut counts.failed, InstanceFate::Failed),
-            _ if counts.retried < restart.restarts_max().saturating_mul(task.app.instances) => {
+        let (count, fate) = match restarts_max.filter(|_| ending.state != TaskState::Finished) {
+            None => (&mut counts.succeeded, InstanceFate::Succeeded),
+            Some(max) if task.crashes() >= max => (&mut counts.failed, InstanceFate::Failed),
+            Some(max) if counts.retried < max.saturating_mul(task.app.instances) => {
                 (&mut counts.retried, InstanceFate::GoesOn)
             }
             _ => (&mut counts.failed, InstanceFate::Failed),
@@ -41,6 +45,14 @@ impl ApplyContext<'_> {
         *count = count.saturating_add(1);
         entry.put_inputs(inputs);
         fate
+    }
+
+    /// Whether a transfer has ended a task that a person had stopped. Its container cannot stay, since it has the former copy mounted.
+    fn stays_stopped(&self, task: &Task) -> bool {
+        task.goal == Goal::Restarting
+            && task.restart_stage() == RestartStage::Stopped
+            && self.state.feature_level().since_0_6()
+            && self.state.shared_claims(&task.app).any(|claim| claim.is_held())
     }
 
     /// Follows the end of an instance, after its failure was recorded. A deployment that waits for a failed one is stopped.

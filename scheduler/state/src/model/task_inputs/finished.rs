@@ -37,7 +37,8 @@ impl AppEntry {
 
     /// Returns the counts of the configuration of a definition.
     pub fn finished_of(&self, app: &App) -> FinishedCounts {
-        let inputs = app.restart.and_then(|_| self.inputs_of(app.config_version()));
+        let can_finish = app.restart.is_some() || app.restart_in_place;
+        let inputs = can_finish.then(|| self.inputs_of(app.config_version())).flatten();
         inputs.map(|inputs| inputs.finished).unwrap_or_default()
     }
 

@@ -1,0 +1,186 @@
+//! `POST /v1/backups/restore`: chooses the volumes and their backups, and switches them together.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use base::ids::AgentId;
+use master::scheduled_backups::RemoteRepository;
+use spec::app::SharedVolume;
+use spec::backups::{BackupSnapshot, BackupSubject};
+use spec::task::volumes::VolumeKey;
+use state::{Command, Presence, State, VolumeClaim, VolumeCommand, VolumeStep};
+
+use super::{choose, latest_time, named_snapshots, named_volumes};
+use crate::context::ApiContext;
+use crate::handlers::{changes, volumes};
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
+
+/// At least one volume, each with the backup that it gets.
+type Parts = Vec<(Arc<VolumeClaim>, BackupSnapshot)>;
+
+pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let to = volumes::named_target(api, request)?;
+    let state = api.cluster.state();
+    let (name, into) = (request.query.get("name").unwrap_or_default(), request.query.get("into"));
+    let (repository, parts) = match several_volumes(&state, name)?.filter(|_| into.is_none()) {
+        Some(claims) => choose_together(api, request, &claims).await?,
+        None => {
+            let (repository, snapshot) = choose(api, request, "volume").await?;
+            let agent = to.clone().map_or_else(|| repository.worker(), Ok)?;
+            let claim = destination(api, &snapshot.subject, into, agent).await?;
+            (repository, vec![(claim, snapshot)])
+        }
+    };
+    for (claim, _) in &parts {
+        if let Some(lost) =
+            state.agents.get(&claim.agent).filter(|agent| to.is_none() && agent.presence == Presence::Lost)
+        {
+            let other = state.agent_for_restore(claim).map_or("HOST".to_owned(), |id| state.host_of(&id));
+            return Err(ApiError::conflict(format!(
+                "Agent {} is lost. Make sure that its machine is off, and restore to another one with `--to {other}`",
+                lost.info.hostname
+            )));
+        }
+        volumes::check_answers(api, &claim.agent)?;
+    }
+    let (first, others) = (&parts[0].0, parts[1..].iter().map(|(claim, _)| claim.key()).collect());
+    let transfer = volumes::begin_restore(api, first, others, to).await?;
+    let snapshot_of =
+        |volume: &VolumeKey| Some(parts.iter().find(|part| part.0.key() == *volume)?.1.id.clone());
+    repository.restore_each(&transfer, snapshot_of).await?;
+    Ok(response::with_warnings(volumes::describe(api, first, StatusCode::OK)?, &warnings(&state, &parts)))
+}
+
+/// Returns the shared volumes of a group, of an app that has several, or of a list with commas. Only a volume's own id includes one
+/// that is excluded from backups. `None`: the name is that of one volume or backup.
+fn several_volumes(state: &State, names: &str) -> ApiResult<Option<Vec<Arc<VolumeClaim>>>> {
+    let mut claims = Vec::<Arc<VolumeClaim>>::new();
+    for name in names.split(',') {
+        let (path, mut own) = (format!("/{}", name.trim_matches('/')), named_volumes(state, name));
+        let is_group = own.is_empty() && path != "/";
+        own.extend(state.shared_claims_in(&path).filter(|_| is_group));
+        let is_shared = !own.is_empty() && own.iter().all(|claim| claim.shared_id().is_some());
+        if name == names && !(is_shared && (is_group || own.len() > 1)) {
+            return Ok(None);
+        }
+        if !is_shared {
+            return Err(ApiError::not_found(format!(
+                "{name} has no shared volume, and only those are restored together; `clusterctl volumes` lists them"
+            )));
+        }
+        own.retain(|claim| claim.shared_id() == Some(&path) || !state.is_excluded_from_backups(claim));
+        own.retain(|claim| claims.iter().all(|known| known.task != claim.task));
+        claims.extend(own.into_iter().cloned());
+    }
+    Ok(Some(claims))
+}
+
+/// Chooses among this cluster's backups so that volumes which belong together are of one instant.
+async fn choose_together(
+    api: &ApiContext,
+    request: &ApiRequest,
+    claims: &[Arc<VolumeClaim>],
+) -> ApiResult<(RemoteRepository, Parts)> {
+    let at = latest_time(request)?;
+    let (repository, mut snapshots) = named_snapshots(api, None).await?;
+    let (state, origin) = (api.cluster.state(), repository.origin());
+    snapshots.retain(|snapshot| {
+        matches!(&snapshot.subject, BackupSubject::Volume(key) if key.shared_id().is_some())
+            && snapshot.is_of_cluster(&origin)
+            && at.is_none_or(|at| snapshot.at <= at)
+    });
+    // The cluster from which this one was restored may still make backups.
+    snapshots.sort_by_key(|snapshot| snapshot.origin == origin);
+    let when = at.map(|at| format!(" from {at} or earlier")).unwrap_or_default();
+    let has_backup = |claim: &VolumeClaim| state.whole_backup(claim, &[], &snapshots).is_some();
+    let (saved, unsaved): (Vec<_>, Vec<_>) = claims.iter().partition(|claim| has_backup(claim));
+    let saved_ids = ids(saved.iter().map(|claim| &***claim));
+    if saved.is_empty() {
+        return Err(ApiError::not_found(format!(
+            "None of these volumes has a backup{when}; `clusterctl backups list` shows all"
+        )));
+    }
+    if let Some(claim) = unsaved.iter().find(|claim| claim.has_data) {
+        return Err(ApiError::conflict(format!(
+            "{} has no backup{when}, so nothing was restored. To restore only the others, name them: {saved_ids}",
+            claim.key().owner_id()
+        )));
+    }
+    let all = Vec::from_iter(saved.iter().map(|claim| &***claim));
+    let parts = saved
+        .iter()
+        .map(|&claim| Some((claim.clone(), state.whole_backup(claim, &all, &snapshots)?.clone())));
+    let parts = parts.collect::<Option<_>>().ok_or_else(|| {
+        ApiError::conflict(format!(
+            "No backup{when} has the connected volumes among {saved_ids} at one instant, so nothing was restored. \
+             `clusterctl backups list` shows those of each, which you can restore singly"
+        ))
+    })?;
+    Ok((repository, parts))
+}
+
+fn ids<'a>(claims: impl Iterator<Item = &'a VolumeClaim>) -> String {
+    Vec::from_iter(claims.filter_map(VolumeClaim::shared_id)).join(" ")
+}
+
+/// Says what the volumes have lost, and which connected ones are now of another time.
+fn warnings(state: &State, parts: &Parts) -> Vec<String> {
+    let mut lines = Vec::from_iter(parts.iter().map(|(claim, BackupSnapshot { id, at, .. })| {
+        let of =
+            claim.shared_id().filter(|_| parts.len() > 1).map(|id| format!(" of {id}")).unwrap_or_default();
+        format!("the data{of} is that of backup {id:.8}, without the writes since {at}")
+    }));
+    let connected = state.connected_volumes(&parts[0].0);
+    let is_left = |other: &&VolumeClaim| parts.iter().all(|(claim, _)| claim.task != other.task);
+    let saved = || connected.iter().copied().filter(|other| !state.is_excluded_from_backups(other));
+    let left = ids(saved().filter(is_left));
+    if !left.is_empty() {
+        let all = format!("clusterctl backups restore {} --at {}", ids(saved()), parts[0].1.at);
+        lines.insert(
+            0,
+            format!(
+                "its apps also mount {left}, which is unchanged. `{all}` restores them as of one instant"
+            ),
+        );
+    }
+    lines
+}
+
+/// Returns the volume that gets a backup. A shared one that is missing is created `on` an agent.
+async fn destination(
+    api: &ApiContext,
+    subject: &BackupSubject,
+    into: Option<&str>,
+    on: AgentId,
+) -> ApiResult<Arc<VolumeClaim>> {
+    let BackupSubject::Volume(key) = subject else { return Err(ApiError::internal()) };
+    let state = api.cluster.state();
+    let name = into.unwrap_or(subject.name());
+    let found = state
+        .volumes
+        .get(key)
+        .filter(|_| into.is_none())
+        .map_or_else(|| named_volumes(&state, name), |same| vec![same]);
+    let is_path = name.starts_with('/') && name.split('/').skip(1).all(SharedVolume::is_name);
+    match found[..] {
+        [claim] => Ok(claim.clone()),
+        [] if key.shared_id().is_some()
+            && is_path
+            && (into.is_none() || state.app_by_path(name).is_none()) =>
+        {
+            let command = VolumeCommand {
+                volume: VolumeKey::first_of_shared(name),
+                id: 0,
+                step: VolumeStep::Create { on },
+            };
+            changes::execute(api, Command::Volume(command)).await?;
+            api.cluster.state().shared_claim(name).cloned().ok_or_else(ApiError::internal)
+        }
+        [] => Err(ApiError::not_found(format!("{name} has no volume to restore into: deploy it first"))),
+        _ => Err(ApiError::conflict(format!(
+            "{name} has several volumes: pass one from `clusterctl volumes` as --into"
+        ))),
+    }
+}

@@ -1,0 +1,76 @@
+//! Tests that a database never starts on its tables of one time and its log of another.
+
+use std::fs;
+
+use anyhow::Context;
+use harness::cargo::output_of;
+use harness::{ProcessCluster, RestClient, wait_for, wait_until};
+
+use crate::documentation::import_busybox;
+
+/// A start on different contents leaves the file `mixed` in a volume that nothing restores.
+const PROJECT: &str = r#"
+name: shop
+services:
+  db:
+    image: IMAGE
+    command: [sh, -c, '[ "$$(cat /data/v)" = "$$(cat /wal/v)" ] || touch /seen/mixed; exec sleep 999']
+    init: true
+    restart: always
+    network_mode: none
+    deploy: {update_config: {monitor: 0s}}
+    volumes: ["data:/data", "wal:/wal", "seen:/seen"]
+volumes: {data: {}, wal: {}, seen: {x-backup: false}}
+"#;
+
+#[test]
+fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped() -> anyhow::Result<()> {
+    let image = import_busybox(&format!("gantry-test/together-{}:latest", std::process::id()))?;
+    let (cluster, target) = (ProcessCluster::new()?, tempfile::tempdir()?);
+    let _daemons = cluster.start("docker")?;
+    fs::write(cluster.path("compose.yaml"), PROJECT.replace("IMAGE", &image.0))?;
+    let command = |args: &[&str]| {
+        output_of(
+            cluster.clusterctl(args)?.env("RESTIC_PASSWORD", "password").current_dir(cluster.dir.path()),
+        )
+    };
+    let run = |line: &str| command(&Vec::from_iter(line.split_whitespace()));
+    let shell =
+        |script: &str| wait_until(script, || command(&["exec", "/shop/db", "--", "sh", "-c", script]));
+    let content = || shell("cat /data/v /wal/v; ls /seen");
+    run("compose up")?;
+    shell("printf old | tee /data/v /wal/v")?;
+    run("ca init")?;
+    wait_until("the backups", || run(&format!("backups enable {}", target.path().display())))?;
+
+    shell("printf new | tee /data/v /wal/v")?;
+    let refusal = run("backups restore /shop --at 1d").unwrap_err().to_string();
+    assert!(refusal.contains("has a backup from"), "{refusal}");
+    run("backups restore /shop")?;
+    assert_eq!(content()?, "oldold");
+
+    let copy = wait_until("a copy", || {
+        Ok(cluster.get("/v1/volume-copies")?["copies"][0]["id"]
+            .as_str()
+            .context("none is listed")?
+            .to_owned())
+    })?;
+    run(&format!("volumes use {copy}"))?;
+    assert_eq!(content()?, "newnew");
+
+    run("compose stop")?;
+    for volume in ["data", "wal"] {
+        run(&format!("backups restore /shop/{volume}"))?;
+    }
+    assert!(run("compose ps -a")?.contains("Exited"));
+    assert!(cluster.tasks()?.is_empty());
+    run("compose up")?;
+    assert_eq!(content()?, "oldold");
+    run("compose down -v")?;
+    let copies = || anyhow::Ok(cluster.get("/v1/volume-copies")?["copies"].as_array().map_or(0, Vec::len));
+    wait_for("all copies", || Ok(copies()? == 6))?;
+    assert!(run("volumes remove /sho --copies").is_err());
+    run("volumes remove /shop --copies")?;
+    assert_eq!(copies()?, 0);
+    Ok(())
+}
