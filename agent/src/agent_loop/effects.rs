@@ -271,6 +271,9 @@ impl AgentLoop {
             }
             Effect::Signal { task, runtime, signal } => {
                 if let Some(runtime) = self.registry.get(runtime) {
+                    if signal == crate::task::Signal::Kill && self.conditions.conditions().is_disk_dead {
+                        self.operations.kill_directly(&*runtime, task.clone());
+                    }
                     self.operations.signal(runtime, task, signal);
                 }
             }
@@ -536,7 +539,7 @@ impl AgentLoop {
                 self.is_checking = false;
                 check.docker = check.docker.or_else(|| self.registry.absent_docker().map(str::to_owned));
                 self.on_machine_check(&check);
-                return Ok(());
+                self.leader.kill_without_disk(&mut self.core, now)
             }
             AgentEvent::DiskUserFound(user) => {
                 self.update_conditions(|conditions| conditions.on_disk_user(&user));
@@ -554,7 +557,7 @@ impl AgentLoop {
             AgentEvent::Probed(task, key, result) => self.core.probed(&task, &key, &result, now),
             AgentEvent::DiskWaited(wait) => {
                 self.on_disk_wait(wait);
-                return Ok(());
+                self.leader.kill_without_disk(&mut self.core, now)
             }
             AgentEvent::IdentitySaved(saved) => {
                 self.is_saving = false;

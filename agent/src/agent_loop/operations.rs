@@ -452,6 +452,20 @@ impl Operations {
         }
     }
 
+    /// Kills a task through its control group, and takes it for gone once that is empty. Docker reports no exit while its own disk
+    /// is dead.
+    pub(super) fn kill_directly(&mut self, runtime: &dyn Runtime, task: TaskId) {
+        let Some(cgroup) = runtime.known_cgroup(&task).map(crate::runtimes::cgroup::Cgroup::new) else {
+            return;
+        };
+        let events = self.events();
+        self.spawn(async move {
+            if tokio::task::spawn_blocking(move || cgroup.kill_all()).await.is_ok_and(|is_empty| is_empty) {
+                let _ = events.send(AgentEvent::Vanished(task)).await;
+            }
+        });
+    }
+
     /// Removes a task from its runtime. Removing a container deletes its log, so the last lines are saved in
     /// its sandbox first, and the archive gets what it lacks.
     pub(super) fn remove(
@@ -645,14 +659,20 @@ pub(super) async fn measure_machine(
     let mut dirs = vec![disk.root().to_owned()];
     dirs.extend(docker.into_iter().flat_map(|docker| docker.storage_dirs()).cloned());
     // A disk that hangs blocks a thread, and no event loop.
-    let measuring = tokio::task::spawn_blocking(move || MachineCheck {
-        docker: None,
-        disks: machine::disks(&dirs),
-        write_error: disk.check_writable().err().map(|error| error.to_string()),
-        write_millis: is_disk_slow.then(|| disk.measure_write().unwrap_or(u64::MAX)),
-        memory: MachineMemory::read(),
-        lacks_processes: machine::lacks_processes(),
-        listening_ports: crate::host::listeners::listening_ports(),
+    let measuring = tokio::task::spawn_blocking(move || {
+        let write_error = disk.check_writable().err();
+        MachineCheck {
+            docker: None,
+            disks: machine::disks(&dirs),
+            is_write_error_of_space: write_error.as_ref().is_some_and(|error| {
+                matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
+            }),
+            write_error: write_error.map(|error| error.to_string()),
+            write_millis: is_disk_slow.then(|| disk.measure_write().unwrap_or(u64::MAX)),
+            memory: MachineMemory::read(),
+            lacks_processes: machine::lacks_processes(),
+            listening_ports: crate::host::listeners::listening_ports(),
+        }
     });
     measured(measuring, note).await.unwrap_or_default()
 }

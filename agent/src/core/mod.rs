@@ -155,6 +155,18 @@ impl Core {
         Some(self.take_effects(now))
     }
 
+    /// Applies only the first order to kill each task that the agent has.
+    fn apply_kills(&mut self, assignments: &Assignments, now: Timestamp) -> Vec<Effect> {
+        for kill in assignments.to_kill.iter().filter(|kill| kill.task.container() == 0) {
+            let is_new =
+                self.tasks.get(&kill.task).is_some_and(|task| !task.has_ended() && !task.is_kill_requested());
+            if is_new && assignments.fence >= self.fence {
+                self.kill(kill, now);
+            }
+        }
+        self.take_effects(now)
+    }
+
     /// Kills tasks that are missing from a complete set of assignments. If such a task has already ended, the
     /// leader has recorded its end, so this also acknowledges its report.
     fn kill_orphans(&mut self, assignments: &Assignments, now: Timestamp) {

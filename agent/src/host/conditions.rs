@@ -22,6 +22,9 @@ const DISK_RECOVERY_MILLIS_MAX: u64 = 30_000;
 const DISK_WAIT_MILLIS_MAX: u64 = 5_000;
 /// A disk does not answer when one write has waited for it for this long. Waits are noted every 5 s, so that is found after 15 s.
 const DISK_SILENCE_MILLIS_MIN: u64 = 14_000;
+/// A disk is dead when it has given errors for this long, or no answer for the second time. Cloud disks hang for half a minute
+/// during maintenance.
+const DISK_DEAD_MILLIS: [u64; 2] = [9_000, 60_000];
 /// A slow disk has recovered when a small file is on it within this time.
 const DISK_WRITE_MILLIS_MAX: u64 = 500;
 /// Memory is nearly exhausted when less than a twentieth of it is available, and less than [`MEMORY_BYTES_MIN`].
@@ -56,6 +59,8 @@ pub struct MachineCheck {
     pub disks: Vec<CheckedDisk>,
     /// Why nothing can be written to the agent's disk; `None` if that is possible.
     pub write_error: Option<String>,
+    /// Whether that is because it is full.
+    pub is_write_error_of_space: bool,
     /// Time that a small file took to get onto the agent's disk; the highest possible time if the write has failed. Only
     /// measured while the disk is slow.
     pub write_millis: Option<u64>,
@@ -87,6 +92,10 @@ pub struct ConditionMonitor {
     silent_disk: Option<String>,
     /// Why nothing could be written to the disk when that was last checked.
     write_error: Option<String>,
+    /// Since when every check has had such an error for another reason than space.
+    disk_broken_since: Option<Timestamp>,
+    /// The time of the last check, or of the last wait for the disk.
+    disk_judged_at: Timestamp,
     /// Why the agent's identity could not be written when that was last tried.
     identity_error: Option<String>,
     memory: Option<String>,
@@ -119,6 +128,9 @@ impl ConditionMonitor {
         let full = find_full(was_short && self.disk.is_some());
         self.disk = full.map(|disk| self.disk.take().unwrap_or_else(|| disk_text(disk)));
         self.write_error.clone_from(&check.write_error);
+        let is_broken = check.write_error.is_some() && !check.is_write_error_of_space;
+        self.disk_broken_since = is_broken.then(|| self.disk_broken_since.unwrap_or(now));
+        self.disk_judged_at = now;
         if check.write_millis.is_some() {
             (self.disk_silent_since, self.silent_disk) = (None, None);
         }
@@ -186,7 +198,7 @@ impl ConditionMonitor {
     pub fn on_disk_wait(&mut self, data_dir: &Path, millis: u64, now: Timestamp) {
         let passed = self.disk_waited_at.map_or(0, |at| now.millis_since(at)).saturating_sub(millis);
         self.disk_wait_millis = self.disk_wait_millis.saturating_sub(passed).saturating_add(millis);
-        self.disk_waited_at = Some(now);
+        (self.disk_waited_at, self.disk_judged_at) = (Some(now), now);
         if self.disk_wait_millis >= DISK_WAIT_MILLIS_MAX {
             let text = || format!("the disk of {} is slow, and new tasks wait for it", data_dir.display());
             self.slow_disk.get_or_insert_with(text);
@@ -260,7 +272,11 @@ impl ConditionMonitor {
         let unwritable = write_error.map(|error| format!("its disk cannot be written: {error}"));
         // What keeps tasks from starting and from ending.
         let without_disk = self.silent_disk.clone().or(unwritable);
+        let mut failures = [self.disk_broken_since, self.disk_silent_since].into_iter().zip(DISK_DEAD_MILLIS);
         MachineConditions {
+            is_disk_dead: failures.any(|(since, limit)| {
+                since.is_some_and(|since| self.disk_judged_at.millis_since(since) >= limit)
+            }),
             docker: self.docker.clone().or_else(slow),
             is_disk_silent: without_disk.is_some(),
             disk: without_disk
@@ -420,6 +436,28 @@ mod tests {
             assert_eq!(is_disk_silent, is_silent, "{waits:?}");
             assert_eq!(disk.as_deref() == Some(expected), is_silent, "{disk:?} after {waits:?}");
             assert!(disk.is_some(), "it gets no new tasks in any case");
+        }
+    }
+
+    #[test]
+    fn a_disk_is_dead_after_lasting_errors_or_a_long_silence_and_not_when_it_is_full() {
+        let mut monitor = ConditionMonitor::default();
+        let (broken, full) = (Some(false), Some(true));
+        for (seconds, error, is_dead) in
+            [(0, full, false), (20, full, false), (25, broken, false), (35, broken, true), (40, None, false)]
+        {
+            let write_error = error.map(|_| "error".to_owned());
+            let check = MachineCheck {
+                write_error,
+                is_write_error_of_space: error == full,
+                ..MachineCheck::default()
+            };
+            monitor.on_check(&check, at(seconds * 1000));
+            assert_eq!(monitor.conditions().is_disk_dead, is_dead, "after {seconds} s");
+        }
+        for seconds in (5..=60).step_by(5) {
+            monitor.on_disk_wait(Path::new("/data"), 5_000, at(100_000 + seconds * 1000));
+            assert_eq!(monitor.conditions().is_disk_dead, seconds == 60, "after {seconds} s");
         }
     }
 

@@ -570,6 +570,11 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
         Ok(None)
     }
 
+    /// Returns the name of the control group in which the agent has seen the processes of a task. It asks nobody.
+    fn known_cgroup(&self, _task: &TaskId) -> Option<String> {
+        None
+    }
+
     /// Returns how many processes and threads a running task has; 0 if that is not known.
     fn process_count(&self, _task: &TaskId) -> u64 {
         0

@@ -282,6 +282,7 @@ fn agent_streams() -> Vec<AgentMessage> {
         dns: None,
         limits: None,
         is_disk_silent: false,
+        is_disk_dead: false,
         processes: None,
         logs: None,
         busy_ports: Vec::new(),

@@ -94,27 +94,32 @@ fn is_absence(problem: &Problem) -> bool {
 
 /// Says what to do about the volumes of a dead machine. Its only message may be sent before it is declared lost.
 fn recovery(state: &State, machine: &Problem, now: Timestamp) -> Option<String> {
-    let sets = is_absence(machine).then(|| state.mirror_sets())?;
-    let claims = state.volumes_with_data().filter(|claim| claim.agent.to_string() == machine.agent);
-    let steps = claims.map(|claim| {
-        let key = claim.key();
+    let claims = state
+        .volumes_with_data()
+        .filter(|claim| is_absence(machine) && claim.agent.to_string() == machine.agent);
+    let mut covered = BTreeSet::new();
+    let steps = claims.filter_map(|claim| {
+        let (key, set) = (claim.key(), state.mirror_set(claim));
         let name = key.owner_id();
         let volume = claim.shared_id().map_or_else(|| short_task(&claim.task), |id| id.to_string());
-        let set = sets.iter().find(|set| set.claims.iter().any(|own| own.key() == key));
         let backup = state
             .backups
             .as_ref()
             .and_then(|all| all.records.get(&BackupSubject::Volume(claim.key()))?.succeeded_at);
-        match set.and_then(|set| Some((set, Recovery::of(state, set, true)?))) {
-            Some((set, _)) if set.check_automatic(now).is_ok() && set.check_leases().is_ok() => {
+        Some(match Recovery::of(state, &set, true) {
+            Some(_) if set.check_automatic(now).is_ok() && set.check_leases().is_ok() => {
                 format!("{name} fails over automatically")
             }
-            Some((_, recovery)) => format!("for {name}, {recovery}"),
+            Some(_) if covered.contains(&key) => return None,
+            Some(recovery) => {
+                covered.extend(set.claims.iter().map(|claim| claim.key()));
+                format!("for {name}, {recovery}")
+            }
             None if backup.is_some() => format!("{name} needs `clusterctl backups restore {name} --to HOST`"),
             None => format!(
                 "{name} needs a backup of yours: `clusterctl volumes restore {volume} FILE --to HOST`"
             ),
-        }
+        })
     });
     let steps = Vec::from_iter(steps.take(VOLUMES_MAX)).join("; ");
     let first = "start the machine again: apps wait for its volumes (`clusterctl volumes` lists all)";

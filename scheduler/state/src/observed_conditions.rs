@@ -109,6 +109,17 @@ impl ObservedConditions {
         condition.is_some_and(|it| it.machine.is_disk_silent && !it.is_silent_or_disconnected())
     }
 
+    /// Whether the agent answers, and has given up its disk ([`MachineConditions::is_disk_dead`]).
+    pub fn is_disk_dead(&self, agent: &AgentId) -> bool {
+        let condition = self.conditions.get(agent);
+        condition.is_some_and(|it| it.machine.is_disk_dead && !it.is_silent_or_disconnected())
+    }
+
+    /// Returns the time by the clock of the conditions, which began when the leader's process did.
+    pub fn uptime(&self) -> Duration {
+        self.now
+    }
+
     /// Whether the agent of the task cannot end it ([`AgentCondition::cannot_end`]).
     pub fn cannot_end(&self, task: &Task) -> bool {
         self.conditions.get(&task.agent).is_some_and(|condition| condition.cannot_end(task))
@@ -129,6 +140,7 @@ impl ObservedConditions {
                 network,
                 logs,
                 busy_ports,
+                is_disk_dead,
             } = machine;
             let disk_text =
                 if *is_disk_silent { "a disk cannot be written" } else { "a disk is nearly full or slow" };
@@ -139,6 +151,7 @@ impl ObservedConditions {
                 dns: dns.as_ref().map(|_| "tasks do not see names of the cluster".to_owned()),
                 limits: limits.as_ref().map(|_| "tasks run without CPU and memory limits".to_owned()),
                 is_disk_silent: *is_disk_silent,
+                is_disk_dead: *is_disk_dead,
                 busy_ports: busy_ports.clone(),
                 processes: processes.as_ref().map(|_| "no more processes can be started".to_owned()),
                 logs: logs.as_ref().map(|_| "logs are not archived or shipped".to_owned()),

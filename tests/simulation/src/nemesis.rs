@@ -427,6 +427,7 @@ impl SimCluster {
             dns: None,
             limits: None,
             is_disk_silent: false,
+            is_disk_dead: false,
             processes: None,
             logs: None,
             network: None,

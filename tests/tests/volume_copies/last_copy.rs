@@ -62,8 +62,16 @@ impl Database {
         wait_for(text, || Ok(self.copies("agent-2").iter().any(has_text)))
     }
 
+    fn mirror_info(&self) -> anyhow::Result<serde_json::Value> {
+        Ok(self.cluster.get("/v1/volumes")?["volumes"][0]["mirror"].take())
+    }
+
     fn lose_directory(&self) -> anyhow::Result<()> {
+        let stopped_at = system::clock::now().to_string();
         self.run("scale /db 0")?;
+        wait_for("the snapshot after the stop", || {
+            Ok(self.mirror_info()?["takenAt"].as_str() > Some(&stopped_at))
+        })?;
         fs::remove_dir_all(&self.copies("agent-1")[0])?;
         self.run("scale /db 1 --detach").map(drop)
     }
@@ -98,12 +106,16 @@ impl Database {
 }
 
 #[test]
-fn a_lost_directory_comes_back_from_its_mirror() -> anyhow::Result<()> {
-    let mut db = Database::with_rows("precious")?;
+fn a_lost_directory_comes_back_from_its_mirror_with_the_last_writes_before_a_stop() -> anyhow::Result<()> {
+    let mut db = Database::with_rows("old")?;
     db.mirror("1h")?;
+    let rows = "precious\n".repeat(100_000);
+    db.write(&rows)?;
     db.lose_directory()?;
+    let sent = db.mirror_info()?["sentBytes"].as_u64().context("no snapshot")?;
+    assert!((1..rows.len() as u64 / 10).contains(&sent), "{sent} bytes are not compressed");
     assert!(db.follow("its data is missing")?.contains("volumes failover"));
-    db.expect_rows("precious")
+    db.expect_rows(&rows)
 }
 
 #[test]
@@ -178,6 +190,9 @@ fn advice_keeps_the_shared_volumes_of_a_service_together_and_takes_the_newest_of
     shell(&db, "printf old | tee /cache/a /data/a /spool/a")?;
     db.daemons.push(db.cluster.agent("agent-2", "docker")?);
     mirror(&db, "1s")?;
+    for _ in 0..15 {
+        db.run("exec /db -- touch /data/a").context("a command has met a snapshot")?;
+    }
     shell(&db, "rm -f /spool/a")?;
     db.follow("has become empty")?;
     assert_eq!(shell(&db, "cat /spool/a")?, "old");

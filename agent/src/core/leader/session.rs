@@ -3,7 +3,8 @@
 //! [`crate::core::leader::heartbeat`].
 //!
 //! Assignments are applied when their fence is on disk. Until then these assignments wait, and the acknowledgements after
-//! them. Everything else is reported meanwhile, for as long as the disk hangs.
+//! them. Everything else is reported meanwhile, for as long as the disk hangs. Once the disk is dead, kills no longer wait: a failover
+//! needs the end of the tasks, and no leader that a restarted agent may obey instead can undo one.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -393,7 +394,14 @@ impl LeaderSession {
                 effects.extend(core.acknowledged(seq, now));
             }
         }
+        effects.extend(self.kill_without_disk(core, now));
         effects
+    }
+
+    /// Carries out the kills among the waiting assignments if the disk is dead.
+    pub(crate) fn kill_without_disk(&self, core: &mut Core, now: Timestamp) -> Vec<Effect> {
+        let waiting = self.waiting.iter().filter(|_| self.conditions.is_disk_dead);
+        waiting.flat_map(|next| core.apply_kills(&next.assignments, now)).collect()
     }
 
     /// Handles a leader that does not answer: asks the other masters whether there is a later leader.
@@ -706,6 +714,20 @@ mod tests {
             "it is acknowledged, and not launched again"
         );
         assert_eq!(core.fence(), fence(1, 3));
+    }
+
+    #[test]
+    fn only_with_a_dead_disk_a_task_is_killed_before_the_fence_is_saved() {
+        let (mut leader, mut core) = connected(Fence::default());
+        leader.on_message(welcome(1, 1), &mut core, NOW);
+        leader.on_message(order(fence(1, 2)), &mut core, NOW);
+        save(&mut leader, &mut core);
+        let (fence, to_kill) = (fence(1, 3), vec![spec::wire::KillTask::new(task(1), 0)]);
+        let kill = Assignments { fence, complete: false, apps: Vec::new(), to_run: Vec::new(), to_kill };
+        assert_eq!(leader.on_message(MasterMessage::Assignments(kill), &mut core, NOW), []);
+        leader.set_conditions(MachineConditions { is_disk_dead: true, ..MachineConditions::default() });
+        assert!(leader.kill_without_disk(&mut core, NOW).contains(&Effect::CancelLaunch(task(1))));
+        assert_eq!(leader.kill_without_disk(&mut core, NOW), []);
     }
 
     #[test]

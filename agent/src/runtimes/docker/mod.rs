@@ -69,7 +69,7 @@ use super::cgroup::{join_containers, task_processes_max};
 use super::memory_kills::SeenKills;
 use super::task_locks::TaskLocks;
 use super::task_meter::TaskMeter;
-use crate::runtimes::cgroup::UsageReading;
+use crate::runtimes::cgroup::{Cgroup, UsageReading};
 use crate::task::{
     ContainerNetwork, ExecSession, Exit, FilesUser, ImageArchive, LaunchSpec, LogStream, ObservedTask,
     ProgressFn, RunStatus, Runtime, RuntimeError, Signal,
@@ -114,6 +114,8 @@ struct KnownContainer {
     cpu_shares: Option<u64>,
     /// Whether the agent has sent SIGKILL.
     is_killed: bool,
+    /// Its control group, if the agent has seen its processes there.
+    cgroup: Option<Cgroup>,
 }
 
 impl DockerRuntime {
@@ -232,6 +234,7 @@ impl DockerRuntime {
                 addresses: Vec::new(),
                 cpu_shares,
                 is_killed: false,
+                cgroup: usage::visible_cgroup(&id),
             };
             self.remember(&launch.task, known);
             let (task, status) = (launch.task.clone(), RunStatus::Running);
@@ -256,6 +259,7 @@ impl DockerRuntime {
             addresses: addresses.clone(),
             cpu_shares,
             is_killed: false,
+            cgroup: usage::visible_cgroup(&id),
         };
         self.remember(task, known);
         ObservedTask { task: task.clone(), status, started_at, addresses, handle: id, image: None }
@@ -672,6 +676,10 @@ impl Runtime for DockerRuntime {
         let found = answer.map_err(errors::container_error)?;
         let pid = found.state.and_then(|state| state.pid).filter(|pid| *pid > 0);
         Ok(found.id.zip(pid).map(|(id, pid)| usage::actual_cgroup(&id, pid, self.has_systemd_cgroups)))
+    }
+
+    fn known_cgroup(&self, task: &TaskId) -> Option<String> {
+        Some(self.known(task)?.cgroup?.name().to_owned())
     }
 
     fn process_count(&self, task: &TaskId) -> u64 {

@@ -42,6 +42,11 @@ pub(super) fn cpu_shares(host: Option<&HostConfig>) -> Option<u64> {
     u64::try_from(host?.cpu_shares?).ok().filter(|shares| *shares > 0)
 }
 
+/// Returns the cgroup of a running container, if it is at a usual place and the agent sees its processes.
+pub(super) fn visible_cgroup(id: &str) -> Option<Cgroup> {
+    cgroups(id).into_iter().find(|cgroup| !cgroup.pids().is_empty())
+}
+
 /// The places where the cgroup of a container may be: that of the cgroupfs driver and that of the systemd driver.
 fn cgroups(id: &str) -> [Cgroup; 2] {
     [false, true].map(|by_systemd| cgroup(id, by_systemd))

@@ -8,13 +8,13 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use api::{AgentDetails, AgentList, MasterDetails, MasterList, OneAgent};
+use api::{AgentDetails, AgentList, MasterDetails, MasterList, OneAgent, VolumeInfo};
 use base::ids::TaskId;
 use client::{MasterClient, Method};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{agents, rebalance};
+use super::{agents, rebalance, volumes};
 use crate::args::Output;
 use crate::args::remote::RebootArgs;
 use crate::contexts::{self, Machine, parse_ssh};
@@ -27,6 +27,8 @@ const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time between logins to a machine that boots. ufw's rate limit blocks six in 30 s.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(7);
+/// Longest wait for the snapshots that follow the stop of tasks. They are down meanwhile.
+const LAST_SNAPSHOT_TIME: Duration = Duration::from_secs(10);
 
 /// What a reboot has to know of an app.
 #[derive(Default, Deserialize)]
@@ -68,7 +70,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RebootArgs) -> an
     }
     let names: Vec<_> = machines.iter().map(|machine| machine.ssh.as_str()).collect();
     let question = format!(
-        "Reboot {}? Tasks that cannot move, such as those with volumes, stop meanwhile. [y/N]",
+        "Reboot {}? Volumes with a mirror move there. Other tasks with volumes stop meanwhile. [y/N]",
         names.join(", ")
     );
     ensure!(args.yes || confirm(&question).await?, "nothing was rebooted");
@@ -162,6 +164,9 @@ async fn reboot(master: &MasterClient, machine: &Machine, args: &RebootArgs) -> 
 
     let prepare = async {
         if let Some(agent) = agent {
+            for volume in volumes::move_to_mirrors(master, &agent.id).await? {
+                say(&volume);
+            }
             say("draining");
             schedule("drain").await?;
             let read = async || master.get::<OneAgent>(&format!("/v2/agents/{}?embed=tasks", agent.id)).await;
@@ -175,6 +180,22 @@ async fn reboot(master: &MasterClient, machine: &Machine, args: &RebootArgs) -> 
                 (read().await?.agent.task_count == 0).then_some(()).context("its tasks have not stopped")
             };
             wait(args.timeout, POLL_INTERVAL, stopped).await?;
+            // Mirrors that could not take over get the last writes, in case the machine does not return.
+            let staying = volumes::on_agent(master, &agent.id).await?;
+            let mirrored = async || {
+                let now = volumes::on_agent(master, &agent.id).await?;
+                let is_behind = |volume: &&VolumeInfo| {
+                    let taken_at = |volume: &VolumeInfo| volume.mirror.as_ref()?.taken_at;
+                    let is_same = |before: &VolumeInfo| {
+                        before.task_id == volume.task_id && taken_at(before) == taken_at(volume)
+                    };
+                    taken_at(volume).is_some() && staying.iter().any(is_same)
+                };
+                now.iter()
+                    .find(is_behind)
+                    .map_or(Ok(()), |volume| bail!("the mirror of {} is behind", volume.owner))
+            };
+            let _only_a_precaution = wait(LAST_SNAPSHOT_TIME, POLL_INTERVAL, mirrored).await;
         }
         let (_, masters) = whole_cluster(master, Some(machine)).await?;
         if masters.len() > 1 && leads(&masters, machine) {

@@ -39,6 +39,10 @@ pub struct MachineConditions {
     /// The agent's dynamic ports on which other programs listen, sorted. No task is given one. Since version 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub busy_ports: Vec<u16>,
+    /// Whether that silent disk has failed for so long that its volumes count as gone. A full one is not dead. The agent then ends
+    /// tasks without recording it. Since version 11.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_disk_dead: bool,
 }
 
 tagged_fields!(MachineConditions {
@@ -52,6 +56,7 @@ tagged_fields!(MachineConditions {
     8 network = None;
     9 logs = None;
     10 busy_ports = Vec::new();
+    11 is_disk_dead = false;
 });
 
 /// The resources and properties of an agent. It can get new [tagged fields](base::tagged), like

@@ -17,7 +17,7 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     let ClusterView { state, agents, now, .. } = view;
     let shared_hosts = Agent::shared_hosts(state.agents.values());
     state.agents.values().flat_map(move |agent| {
-        let found = agent_problems(agent, agents, &shared_hosts, now).into_iter();
+        let found = agent_problems(state, agent, agents, &shared_hosts, now).into_iter();
         let name = agent.name_in_commands(&shared_hosts);
         let is_off = agents.refusal(&agent.id).is_none();
         found.map(move |problem| match is_off && keeps_data(state, agent) {
@@ -34,6 +34,7 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
 }
 
 fn agent_problems(
+    state: &State,
     agent: &Agent,
     agents: &ObservedConditions,
     shared_hosts: &BTreeSet<&str>,
@@ -91,7 +92,11 @@ fn agent_problems(
             ]
         },
     );
-    let can_drain = !agent.tasks.is_empty() && !agent.is_draining();
+    // A drain would prevent the automatic failover of its volumes, whose own problems say what to do.
+    let can_drain = is_disk_silent
+        && !agent.tasks.is_empty()
+        && !agent.is_draining()
+        && state.mirrored_on(&agent.id).is_empty();
     let conditions = conditions.filter_map(|(severity, cause, reason)| {
         let reason = match (cause, reason.clone()?) {
             (ProblemCause::SilentDisk, report) if can_drain => {

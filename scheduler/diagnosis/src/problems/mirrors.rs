@@ -1,6 +1,6 @@
 //! Finds mirrors that are missing or old, and failovers that are due, impossible or have lost writes.
 
-use state::{MirrorRefusal, MirrorSet, Presence, VolumeRefusal, short_task};
+use state::{MirrorRefusal, MirrorSet, Presence, VolumeRefusal, VolumeTransferKind, short_task};
 
 use super::{ClusterView, EXPECTED_MILLIS, Problem, ProblemCause, ProblemKind, Severity};
 use crate::reasons::{MirrorProblem, ProblemReason, Recovery};
@@ -31,9 +31,16 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
 fn of_mirrors(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     view.state.mirror_sets().into_iter().filter_map(move |set| {
         let claim = set.first();
-        let source = view.state.agents.get(&claim.agent).filter(|_| !claim.is_held())?;
-        let is_away = source.presence == Presence::Lost || view.agents.silent_seconds(&source.id).is_some();
-        let reason = if is_away { without_source(view, &set)? } else { with_source(view, &set)? };
+        let source = view.state.agents.get(&claim.agent)?;
+        let is_dead = view.agents.is_disk_dead(&source.id);
+        let is_away =
+            is_dead || source.presence == Presence::Lost || view.agents.silent_seconds(&source.id).is_some();
+        let reason = match () {
+            () if claim.is_held() => awaited_stop(view, &set).filter(|_| is_away)?,
+            () if is_dead => dead_disk(view, &set)?,
+            () if is_away => without_source(view, &set)?,
+            () => with_source(view, &set)?,
+        };
         let agent =
             claim.copies.mirror.copies().next().filter(|_| !is_away).map_or(&source.id, |copy| &copy.agent);
         // It is named after the volume that matters most: one that is missing, and one that is worth a backup.
@@ -42,7 +49,11 @@ fn of_mirrors(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         })?;
         let name = named.key().owner_id().to_owned();
         let problem = Problem::new(
-            if matches!(reason, MirrorProblem::Missing(_)) { Severity::Critical } else { Severity::Warning },
+            if is_dead || matches!(reason, MirrorProblem::Missing(_)) {
+                Severity::Critical
+            } else {
+                Severity::Warning
+            },
             ProblemKind::Volume,
             name,
             ProblemCause::Mirror,
@@ -54,6 +65,17 @@ fn of_mirrors(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
 
 fn obstacle(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<VolumeRefusal> {
     set.check_automatic(view.now).and_then(|()| Ok(set.check_leases()?)).err()
+}
+
+fn awaited_stop(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProblem> {
+    set.first().copies.transfer.as_ref().filter(|transfer| transfer.kind == VolumeTransferKind::Failover)?;
+    let host = view.state.host_of(&set.tasks().next()?.agent);
+    Some(MirrorProblem::AwaitsStop { host, recovery: Recovery::of_mirror(view.state, set, true)? })
+}
+
+fn dead_disk(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProblem> {
+    let obstacle = obstacle(view, set).filter(|_| set.failover().is_some());
+    Some(MirrorProblem::DeadDisk { recovery: Recovery::of(view.state, set, true)?, obstacle })
 }
 
 fn without_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProblem> {
@@ -94,6 +116,8 @@ fn with_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProbl
         MirrorProblem::Old(at)
     } else if let Some(obstacle) = obstacle(view, set).filter(is_lasting) {
         MirrorProblem::NotAutomatic(obstacle)
+    } else if set.failover().is_some() && view.state.masters.len() == 1 {
+        MirrorProblem::SingleMaster
     } else {
         return None;
     };

@@ -1,6 +1,6 @@
 //! Finds transfers that keep a task stopped or have failed, and copies of volumes that wait for a person.
 
-use state::{State, short_task};
+use state::{State, VolumeTransferKind, short_task};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
 use crate::measured::volume_copies::SetAsideCopy;
@@ -17,6 +17,13 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
 fn of_transfers(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     view.state.volumes.iter().filter_map(move |(key, claim)| {
         let reason = match &claim.copies.transfer {
+            // To cancel it would start no task there.
+            Some(transfer)
+                if transfer.kind == VolumeTransferKind::Failover
+                    && view.agents.is_disk_dead(&claim.agent) =>
+            {
+                return None;
+            }
             Some(transfer) if transfer.is_held => {
                 ProblemReason::VolumeHeld { kind: transfer.kind, volume: short_task(&claim.task) }
             }

@@ -51,9 +51,8 @@ pub enum Advice {
     #[error("change the app's placement requirements, or add an agent that meets them")]
     ChangeRequirements,
     #[error(
-        "make the agent that has the data available again, or continue with a mirror (`clusterctl volumes failover VOLUME`), a backup \
-         (`clusterctl backups restore VOLUME --to HOST`) or another copy that `clusterctl volumes` lists, or delete the data: \
-         `clusterctl kill --wipe TASK`"
+        "make the agent that has the data available again. If its machine is gone, `clusterctl volumes` lists any mirror or other \
+         copy to continue with, and `clusterctl backups` the last backup"
     )]
     RestoreData,
     #[error("let agents take tasks again: `clusterctl agents` shows why they take none")]
@@ -156,6 +155,8 @@ pub enum Advice {
          and `clusterctl backups restore {0} --to HOST` restores the last backup"
     )]
     RestoreBackup(String),
+    #[error("start the agent again with its data directory. If its machine is gone, switch it off. Then {0}")]
+    Recover(Box<super::Recovery>),
     #[error("follow the restore of its data with `clusterctl backups`")]
     AwaitRestore,
     #[error("check {part} on {host}: the data of the task is on this machine")]

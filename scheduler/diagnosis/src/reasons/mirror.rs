@@ -2,7 +2,7 @@
 
 use base::time::Timestamp;
 use spec::backups::BackupSubject;
-use state::{MirrorSet, Presence, State, VolumeClaim, VolumeRefusal, short_task};
+use state::{Agent, MirrorSet, Presence, State, VolumeClaim, VolumeRefusal, short_task};
 
 use super::after;
 
@@ -17,7 +17,9 @@ pub enum MirrorProblem {
     Old(Timestamp),
     #[error("it would not fail over automatically. {0}")]
     NotAutomatic(VolumeRefusal),
-    #[error("its machine is not responding. It fails over to {host} once the leases of its tasks are over")]
+    #[error(
+        "its machine is not responding. It fails over to {host} once the leases of its tasks are over, or up to three minutes after the masters have started"
+    )]
     AwaitsLease { host: String },
     #[error(
         "its machine is not responding. `clusterctl volumes failover {volume}` switches to the mirror on {host}, without the writes \
@@ -26,60 +28,82 @@ pub enum MirrorProblem {
     Offered { host: String, taken_at: Timestamp, volume: String, obstacle: Option<VolumeRefusal> },
     #[error("its machine is not responding. If it is gone, switch it off. Then {recovery}{}", after(". It does not fail over automatically: ", .obstacle))]
     Stranded { recovery: Recovery, obstacle: Option<VolumeRefusal> },
+    #[error("the disk of its machine is dead. If you cannot repair it, switch the machine off. Then {recovery}{}", after(". It does not fail over automatically: ", .obstacle))]
+    DeadDisk { recovery: Recovery, obstacle: Option<VolumeRefusal> },
+    #[error(
+        "it fails over once its tasks on {host} have stopped. If they don't, switch that machine off. Then {recovery}"
+    )]
+    AwaitsStop { host: String, recovery: Recovery },
+    #[error(
+        "it has `failover`, but the cluster has only one master. Its tasks stop whenever that master is away for longer than their \
+         lease, and nothing fails over without it: add two masters"
+    )]
+    SingleMaster,
     #[error("its data is missing on its machine. If you cannot mount its disk again, {0}")]
     Missing(Recovery),
     #[error("it failed over at {at}. Writes between {from} and then may exist only on its former machine")]
     FailedOver { from: Timestamp, at: Timestamp },
 }
 
-/// The commands with which mirrored volumes go on without their data: from the mirror, or from backups if those are newer.
+/// The commands with which volumes go on without their data: from the newest of their mirror and their backups.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[error(
-    "`{}` {} on {host}, without the writes since {at}",
-    .commands.join(" && "),
-    if *.is_backup { "restores the last backup, which is newer than the mirror," } else { "switches to the mirror" }
-)]
+#[error("`{}` {effect} on {host}, without the writes since {at}", .commands.join(" && "))]
 pub struct Recovery {
     commands: Vec<String>,
+    effect: &'static str,
     host: String,
     at: Timestamp,
     pub(crate) is_backup: bool,
 }
 
 impl Recovery {
-    /// Returns `None` without a complete mirror. `is_away`: the machine of the volumes does not respond, and a person switches it off.
+    /// Returns `None` if no copy has all volumes. `is_away`: the machine of the volumes does not respond, and a person switches it off.
     pub(crate) fn of(state: &State, set: &MirrorSet<'_>, is_away: bool) -> Option<Self> {
-        let snapshot = set.snapshot().ok()?;
-        let (source, host) = (state.agents.get(&set.first().agent)?, state.host_of(&snapshot.copy.agent));
-        let flag = if is_away { "--machine-is-off" } else { "--force" };
-        let failover = format!("clusterctl volumes failover {} {flag}", short_task(&set.first().task));
+        let (mirror, source) = (Self::of_mirror(state, set, is_away), state.agents.get(&set.first().agent)?);
+        let mirrored_at = mirror.as_ref().map(|mirror| mirror.at);
         let newer_backup = |claim: &&VolumeClaim| {
             let record = state.backups.as_ref()?.records.get(&BackupSubject::Volume(claim.key()))?;
             // One that has shrunk since may be of the damage.
-            let is_intact = record.shrunk.is_none_or(|(at, _)| at < snapshot.taken_at);
-            record.succeeded_at.filter(|at| is_intact && *at > snapshot.taken_at)
+            let is_intact =
+                record.shrunk.zip(mirrored_at).is_none_or(|((at, _), mirrored_at)| at < mirrored_at);
+            record.succeeded_at.filter(|at| is_intact && Some(*at) > mirrored_at)
         };
         let saved = Vec::from_iter(set.claims.iter().filter(|claim| !state.is_excluded_from_backups(claim)));
-        let Some(at) = saved.iter().map(newer_backup).min().flatten() else {
-            return Some(Self { commands: vec![failover], host, at: snapshot.taken_at, is_backup: false });
+        let Some(at) = saved.iter().map(newer_backup).min().flatten() else { return mirror };
+        let (to, effect) = match set.snapshot() {
+            Ok(snapshot) => {
+                (snapshot.copy.agent.clone(), "restores the last backup, which is newer than the mirror,")
+            }
+            Err(_) => (
+                state.target_for_claim(set.first(), Agent::can_back_up)?.id.clone(),
+                "restores the last backup",
+            ),
         };
-        // Only the mirror has the volumes without a backup.
-        let needs_mirror = saved.len() < set.claims.len();
-        let mut commands = Vec::from_iter(match needs_mirror {
-            true => Some(failover),
-            false => (is_away && source.presence != Presence::Lost)
-                .then(|| format!("clusterctl agents off {}", source.id)),
-        });
-        // Tasks run after a failover. Between two restores they would see volumes of different times.
-        let paused = || set.apps().filter(|app| needs_mirror && saved.len() > 1 && app.instances > 0);
-        commands.extend(paused().map(|app| format!("clusterctl scale {} 0", app.id)));
-        // The tasks start after the last restore, so none can wait for them.
-        commands.extend(saved.iter().map(|claim| {
-            let volume = short_task(&claim.task);
-            format!("clusterctl backups restore {volume} --to {} --detach", snapshot.copy.agent)
-        }));
-        commands
-            .extend(paused().map(|app| format!("clusterctl scale {} {} --detach", app.id, app.instances)));
-        Some(Self { commands, host, at, is_backup: true })
+        let mut commands = match saved.len() < set.claims.len() {
+            // Only the mirror has the volumes without a backup.
+            true => mirror?.commands,
+            false => Vec::from_iter(
+                (is_away && source.presence != Presence::Lost)
+                    .then(|| format!("clusterctl agents off {}", source.id)),
+            ),
+        };
+        let names = saved
+            .iter()
+            .map(|claim| claim.shared_id().map_or_else(|| short_task(&claim.task), str::to_owned));
+        commands.push(format!("clusterctl backups restore {} --to {to}", Vec::from_iter(names).join(" ")));
+        Some(Self { commands, effect, host: state.host_of(&to), at, is_backup: true })
+    }
+
+    /// Like [`Self::of`], whatever backups there are.
+    pub(crate) fn of_mirror(state: &State, set: &MirrorSet<'_>, is_away: bool) -> Option<Self> {
+        let snapshot = set.snapshot().ok()?;
+        let flag = if is_away { "--machine-is-off" } else { "--force" };
+        Some(Self {
+            commands: vec![format!("clusterctl volumes failover {} {flag}", short_task(&set.first().task))],
+            effect: "switches to the mirror",
+            host: state.host_of(&snapshot.copy.agent),
+            at: snapshot.taken_at,
+            is_backup: false,
+        })
     }
 }

@@ -364,7 +364,9 @@ fn port_definition(port: Option<u16>) -> String {
 /// Why a task of a drained agent has not moved.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum StayReason {
-    #[error("persistent volumes are on this agent (`clusterctl volumes move APP` moves them)")]
+    #[error(
+        "persistent volumes are on this agent (`clusterctl volumes` lists them, and `volumes move` moves them)"
+    )]
     Volumes,
     #[error("the agent is lost; if its machine is off, `{0}` starts the task elsewhere")]
     AgentLost(SuggestedCommand),

@@ -216,10 +216,13 @@ pub(super) fn for_old_tasks(entry: &AppEntry, report: &QueueReport, deployment: 
     or_take_back(old_tasks_advice(entry, &report.last_agents), deployment)
 }
 
-/// Returns the advice for a volume on a lost agent, if scheduled backups cover it.
+/// Returns the advice for a volume on a lost agent, if it has a mirror or a scheduled backup.
 pub(super) fn for_saved_volume(state: &State, claim: &state::VolumeClaim) -> Option<Advice> {
     if state.awaits_backup(claim) {
         return Some(Advice::AwaitRestore);
+    }
+    if let Some(recovery) = crate::reasons::Recovery::of(state, &state.mirror_set(claim), true) {
+        return Some(Advice::Recover(recovery.into()));
     }
     let record = state.backups.as_ref()?.record(&spec::backups::BackupSubject::Volume(claim.key()));
     let name = claim.shared_id().map_or_else(|| state::short_task(&claim.task), str::to_owned);

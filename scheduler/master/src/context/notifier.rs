@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use base::ids::GroupId;
+use base::time::Timestamp;
 use diagnosis::alerts::Findings;
 use state::EndedRun;
 use tokio::sync::broadcast;
@@ -30,13 +31,15 @@ pub(crate) struct ProblemCheck {
     pub for_timeline: Findings,
 }
 
-/// Something that has happened to the app or the job with the path `subject`, and that needs no all-clear.
+/// Something that has happened to the app, the job or the volume with the path `subject`, and that needs no all-clear.
 #[derive(Clone, Debug)]
 pub(crate) struct News {
     pub subject: String,
     pub kind: NewsKind,
     /// The run that has ended.
     pub run: Option<Arc<EndedRun>>,
+    /// The writes that a failover has left behind.
+    pub lost_period: Option<[Timestamp; 2]>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
@@ -48,6 +51,7 @@ pub(crate) enum NewsKind {
     RunFailed,
     RunStopped,
     BackedUp,
+    FailedOver,
     Test,
 }
 
@@ -65,6 +69,11 @@ impl Notifier {
 
     pub(crate) fn announce(&self, subject: String, kind: NewsKind, run: Option<Arc<EndedRun>>) {
         // There may be no channel.
-        let _ = self.news.send(News { subject, kind, run });
+        let _ = self.news.send(News { subject, kind, run, lost_period: None });
+    }
+
+    pub(crate) fn announce_failover(&self, subject: String, lost_period: Option<[Timestamp; 2]>) {
+        let _no_channel =
+            self.news.send(News { subject, kind: NewsKind::FailedOver, run: None, lost_period });
     }
 }

@@ -87,6 +87,7 @@ impl ChannelWorker {
             }
             (_, NewsKind::Released | NewsKind::RolledBack) => channel.sends_releases,
             (_, NewsKind::RunSucceeded | NewsKind::RunFailed | NewsKind::RunStopped) => channel.sends_runs,
+            (kind, NewsKind::FailedOver) => kind != ChannelKind::Alertmanager,
             (_, NewsKind::BackedUp | NewsKind::Test) => false,
         };
         has_opted_in

@@ -79,7 +79,7 @@ pub fn signing_key(channel: &Channel, key: &ClusterKey) -> String {
 
 /// Sends a test message at once.
 pub async fn send_test(cluster: &MasterContext, name: &str, channel: &Channel) -> Result<(), String> {
-    let news = vec![News { subject: name.to_owned(), kind: NewsKind::Test, run: None }];
+    let news = vec![News { subject: name.to_owned(), kind: NewsKind::Test, run: None, lost_period: None }];
     deliver(cluster, name, channel, &Message { news, ..Message::default() }).await.map_err(|error| error.text)
 }
 

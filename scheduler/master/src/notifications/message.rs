@@ -74,7 +74,7 @@ impl Envelope<'_> {
             .resolved
             .iter()
             .map(|alert| format!("resolved{scope}: {}: {}", alert.subject, alert.summary));
-        let news = news.iter().map(|News { subject, kind, run }| match kind {
+        let news = news.iter().map(|News { subject, kind, run, lost_period }| match kind {
             NewsKind::Released => format!("{subject} was released"),
             NewsKind::RolledBack => format!("{subject} was rolled back"),
             NewsKind::RunSucceeded => format!("job {subject} has succeeded"),
@@ -86,6 +86,12 @@ impl Envelope<'_> {
             }
             NewsKind::RunStopped => format!("job {subject} was stopped"),
             NewsKind::BackedUp => format!("{subject} was backed up"),
+            NewsKind::FailedOver => {
+                let loss = lost_period.map(|[from, to]| {
+                    format!(". Writes between {from} and {to} may exist only on its former machine")
+                });
+                format!("{subject} has failed over to its mirror{}", loss.unwrap_or_default())
+            }
             NewsKind::Test => format!("test of the channel {subject}"),
         });
         fired

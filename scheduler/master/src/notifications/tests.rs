@@ -24,6 +24,21 @@ fn a_release_is_announced_once_when_its_tasks_have_served() {
 }
 
 #[test]
+fn the_news_of_a_failover_has_the_lost_period() {
+    let notifier = crate::context::notifier::Notifier::default();
+    let mut inbox = notifier.news.subscribe();
+    let period = [1_000, 9_000].map(Timestamp::from_millis);
+    notifier.announce_failover("/shop/data".to_owned(), Some(period));
+    let message = &Message { news: vec![inbox.try_recv().unwrap()], ..Message::default() };
+    let channel = &Channel::default();
+    let text =
+        Envelope { message, channel, cluster: "c", master_url: "", now: period[1] }.text(1000, str::to_owned);
+    let expected =
+        format!("/shop/data has failed over to its mirror. Writes between {} and {}", period[0], period[1]);
+    assert!(text.contains(&expected), "{text}");
+}
+
+#[test]
 fn a_bad_url_is_refused_without_being_repeated() {
     let mail = "from=a@example.com&to=b@example.com";
     for (url, reason) in [

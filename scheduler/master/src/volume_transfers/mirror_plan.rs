@@ -3,7 +3,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::AgentId;
@@ -16,6 +16,12 @@ use state::{
     VolumeCopy, VolumeStep,
 };
 
+/// After a power cut, machines boot at different speeds. For so long after its own start, a leader waits for a source that has had
+/// no snapshot since, because a failover would give up writes that are on an intact disk.
+const COLD_START_SECONDS: u64 = 180;
+/// That wait ends this long before the mirror is too old for a failover.
+const COLD_START_MARGIN_SECONDS: u64 = 15;
+
 /// What is to be done now.
 #[derive(Debug, Default)]
 pub struct MirrorWork {
@@ -23,6 +29,8 @@ pub struct MirrorWork {
     pub commands: Vec<VolumeCommand>,
     /// The mirrors to keep up to date, by the key of their first claim.
     pub jobs: BTreeMap<VolumeKey, MirrorJob>,
+    /// Those whose tasks have been stopped. A snapshot follows at once, which has their last writes.
+    pub at_rest: BTreeSet<VolumeKey>,
 }
 
 /// The snapshots of one set of volumes. The leader starts them anew when any of this changes.
@@ -59,7 +67,11 @@ pub fn due(state: &State, agents: &ObservedConditions, now: Timestamp, seed: u64
         let id = rng.u64(1..);
         match planner.step(set, now, id) {
             Some(step) => work.commands.push(VolumeCommand { volume, id, step: VolumeStep::Mirror(step) }),
-            None => work.jobs.extend(planner.job(set).map(|job| (volume, job))),
+            None => {
+                let Some(job) = planner.job(set) else { continue };
+                work.at_rest.extend(set.is_at_rest().then(|| volume.clone()));
+                work.jobs.insert(volume, job);
+            }
         }
     }
     work
@@ -75,10 +87,14 @@ impl MirrorPlanner<'_> {
             && self.agents.of_agents().get(agent).is_none_or(|found| !found.is_silent_or_disconnected())
     }
 
+    fn works(&self, agent: &AgentId) -> bool {
+        self.answers(agent) && !self.agents.is_disk_dead(agent)
+    }
+
     fn step(&mut self, set: &MirrorSet<'_>, now: Timestamp, number: u64) -> Option<MirrorStep> {
         // While the source is away, the mirror may be the only copy, and stays as it is.
-        if !self.answers(&set.first().agent) {
-            return self.is_failover_due(set, now).then_some(MirrorStep::FailOver(FailoverGround::Policy));
+        if !self.works(&set.first().agent) {
+            return self.failover(set, now).map(MirrorStep::FailOver);
         }
         if set.claims.iter().any(|claim| claim.transfer_target().is_some()) {
             return None;
@@ -93,21 +109,32 @@ impl MirrorPlanner<'_> {
             .then_some(MirrorStep::Assign(target))
     }
 
-    fn is_failover_due(&self, set: &MirrorSet<'_>, now: Timestamp) -> bool {
-        let source = &set.first().agent;
-        let lease = set.failover().map(|policy| u64::from(policy.lease_seconds));
+    fn failover(&self, set: &MirrorSet<'_>, now: Timestamp) -> Option<FailoverGround> {
+        let (source, policy, snapshot) = (&set.first().agent, set.failover()?, set.snapshot().ok()?);
         let mut transfers = set.claims.iter().filter_map(|claim| claim.copies.transfer.as_ref());
-        (self.is_lost(source) || self.agents.silent_seconds(source) >= lease)
-            && transfers.all(|transfer| transfer.kind.reads_data())
-            && set.tasks().next().is_none()
+        let is_possible = transfers.all(|transfer| transfer.kind.reads_data())
             && set.check_leases().is_ok()
             && set.check_automatic(now).is_ok()
-            && set.snapshot().is_ok_and(|snapshot| self.answers(&snapshot.copy.agent))
+            && self.works(&snapshot.copy.agent);
+        if self.agents.is_disk_dead(source) {
+            // As for a person, the tasks are killed, and the switch waits until their agent has reported that.
+            return is_possible.then_some(FailoverGround::Request);
+        }
+        let (uptime, age) = (self.agents.uptime().as_secs(), now.millis_since(snapshot.taken_at) / 1000);
+        let may_be_booting = uptime < COLD_START_SECONDS.min(age)
+            && age + COLD_START_MARGIN_SECONDS < u64::from(policy.max_age_seconds);
+        let is_gone =
+            self.is_lost(source) || self.agents.silent_seconds(source) >= Some(policy.lease_seconds.into());
+        (is_possible && is_gone && !may_be_booting && set.tasks().next().is_none())
+            .then_some(FailoverGround::Policy)
     }
 
     /// Returns the copy that all volumes of a set are to be mirrored to. A mirror stays through a restart of its machine.
     fn target(&mut self, set: &MirrorSet<'_>, setting: &MirrorSetting, number: u64) -> Option<VolumeCopy> {
-        let is_allowed = |id: &AgentId| self.state.agents.get(id).is_some_and(|agent| set.can_be_on(agent));
+        let is_allowed = |id: &AgentId| {
+            self.state.agents.get(id).is_some_and(|agent| set.can_be_on(agent))
+                && !self.agents.is_disk_dead(id)
+        };
         let named = setting.to.as_ref().filter(|id| is_allowed(id) && self.answers(id));
         let known = set.mirrors().filter_map(|mirror| mirror.target.as_ref()).find(|copy| {
             is_allowed(&copy.agent)
@@ -118,14 +145,17 @@ impl MirrorPlanner<'_> {
             return known.cloned();
         }
         let usable =
-            self.state.agents.values().filter(|agent| self.answers(&agent.id) && set.can_be_on(agent));
+            self.state.agents.values().filter(|agent| self.answers(&agent.id) && is_allowed(&agent.id));
         let best = usable.min_by_key(|agent| {
             let has_bad_disk = self.agents.machine(&agent.id).is_some_and(|machine| machine.disk.is_some());
             let is_unfit = set.check_fit(agent).is_err();
+            // The blocks of an earlier copy need not be sent.
+            let is_new = set.first().copies.former.iter().all(|former| former.copy.agent != agent.id);
             (
                 named != Some(&agent.id),
                 has_bad_disk,
                 is_unfit,
+                is_new,
                 self.load.get(&agent.id).copied(),
                 Reverse(agent.free().mem_mib),
             )
@@ -135,20 +165,22 @@ impl MirrorPlanner<'_> {
     }
 
     fn job(&self, set: &MirrorSet<'_>) -> Option<MirrorJob> {
-        let setting = set.setting()?;
+        let is_down =
+            set.apps().next().is_none() && set.is_at_rest() && self.state.feature_level().since_0_6();
+        let setting = set.setting().or_else(|| is_down.then(MirrorSetting::default))?;
         let target = set.first().copies.mirror.target.clone()?;
         let is_ready =
             |claim: &VolumeClaim| !claim.is_held() && claim.copies.mirror.target.as_ref() == Some(&target);
-        (self.answers(&set.first().agent) && self.answers(&target.agent) && set.claims.iter().all(is_ready))
-            .then(|| MirrorJob {
+        (self.works(&set.first().agent) && self.works(&target.agent) && set.claims.iter().all(is_ready)).then(
+            || MirrorJob {
                 sources: set.claims.iter().map(|claim| (claim.key(), claim.current_copy())).collect(),
-                standby: set
-                    .apps()
-                    .filter(|app| app.failover.is_some() && app.images().next().is_some())
-                    .cloned()
-                    .collect(),
+                standby: set.apps().filter(|app| app.images().next().is_some()).cloned().collect(),
                 target,
                 setting,
-            })
+            },
+        )
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,19 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use base::ids::AgentId;
 use base::time::Timestamp;
 use futures_util::future::join_all;
 use planner::control::PrePullRequest;
+use spec::app::App;
 use spec::task::volumes::VolumeKey;
 use state::{
     Command, MirrorSnapshot, MirrorStep, Outcome, VolumeClaim, VolumeCommand, VolumeCopy, VolumeStep,
 };
 use system::clock;
-use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{debug, warn};
+use tracing::warn;
 use transfer::{
     AgentCall, MirrorCall, MirrorRequest, MirroredVolume, TransferBody, TransferError, TransferResult,
 };
@@ -34,12 +36,23 @@ const SNAPSHOTS_PER_AGENT: usize = 4;
 /// Attempts that find an agent unavailable before that is reported, with the time between them.
 const ATTEMPTS: u32 = 5;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// Longest time from a failure to the next attempt.
-const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The first pause after a failure is the interval, up to this. It doubles so often, since each attempt may freeze the tasks.
+const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(120);
+const FAILURE_DOUBLINGS: u32 = 3;
+/// The pauses between attempts to pull an image.
+const PULL_RETRIES: Backoff = Backoff::from_secs(30, 3600);
+
+/// A job with its worker.
+struct RunningJob {
+    job: MirrorJob,
+    task: AbortOnDropHandle<()>,
+    stopped: Arc<Notify>,
+    was_at_rest: bool,
+}
 
 /// Carries out the plan for as long as this master leads.
 pub(super) async fn run_term(cluster: &Arc<MasterContext>) {
-    let mut running = BTreeMap::<VolumeKey, (MirrorJob, AbortOnDropHandle<()>)>::new();
+    let mut running = BTreeMap::<VolumeKey, RunningJob>::new();
     let mut turns = BTreeMap::<AgentId, Arc<Semaphore>>::new();
     loop {
         sleep(INTERVAL).await;
@@ -49,15 +62,25 @@ pub(super) async fn run_term(cluster: &Arc<MasterContext>) {
             clock::now(),
             fastrand::u64(..),
         );
-        running.retain(|key, (job, task)| work.jobs.get(key) == Some(job) && !task.is_finished());
+        running.retain(|key, known| work.jobs.get(key) == Some(&known.job) && !known.task.is_finished());
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         for (key, job) in work.jobs {
-            running.entry(key.clone()).or_insert_with(|| {
+            let is_at_rest = work.at_rest.contains(&key);
+            let known = running.entry(key.clone()).or_insert_with(|| {
                 let turn = turns.entry(job.sources[&key].agent.clone());
                 let turn = turn.or_insert_with(|| Arc::new(Semaphore::new(SNAPSHOTS_PER_AGENT))).clone();
-                let worker = MirrorWorker { cluster: cluster.clone(), key, job: job.clone(), turn };
-                (job, AbortOnDropHandle::new(tokio::spawn(worker.run())))
+                let (cluster, stopped) = (cluster.clone(), Arc::<Notify>::default());
+                let worker = MirrorWorker { cluster, key, job: job.clone(), turn, stopped: stopped.clone() };
+                RunningJob {
+                    job,
+                    task: AbortOnDropHandle::new(tokio::spawn(worker.run())),
+                    stopped,
+                    was_at_rest: false,
+                }
             });
+            if !std::mem::replace(&mut known.was_at_rest, is_at_rest) && is_at_rest {
+                known.stopped.notify_one();
+            }
         }
         join_all(work.commands.into_iter().map(|command| propose(cluster, command))).await;
     }
@@ -68,7 +91,7 @@ async fn propose(cluster: &MasterContext, command: VolumeCommand) {
     let is_failover = matches!(command.step, VolumeStep::Mirror(MirrorStep::FailOver(_)));
     let volume = command.volume.clone();
     if matches!(cluster.propose(Command::Volume(command)).await, Ok(Outcome::Done)) && is_failover {
-        warn!(%volume, "failing over to the mirror: the agent is silent, and the leases of its tasks are over");
+        warn!(%volume, "failing over to the mirror: its agent is silent, or its disk is dead");
         cluster.volumes.changed.notify_one();
     }
 }
@@ -79,19 +102,28 @@ struct MirrorWorker {
     key: VolumeKey,
     job: MirrorJob,
     turn: Arc<Semaphore>,
+    /// Signals that the tasks have been stopped.
+    stopped: Arc<Notify>,
 }
 
 impl MirrorWorker {
     async fn run(self) {
-        tokio::join!(self.pull_images(), self.keep_up());
+        let pulls = async {
+            join_all(self.job.standby.iter().map(|app| self.pull_images(app))).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = pulls => {}
+            _outdated = self.keep_up() => {}
+        }
     }
 
-    async fn pull_images(&self) {
-        for app in self.job.standby.clone() {
-            let request = PrePullRequest { agent: self.job.target.agent.clone(), app };
-            if let (request, Err(error)) = pre_pull(self.cluster.clone(), request).await {
-                debug!(app = %request.app.id, %error, "the machine of a mirror could not pull an image");
-            }
+    async fn pull_images(&self, app: &Arc<App>) {
+        let mut retries = PULL_RETRIES;
+        let request = || PrePullRequest { agent: self.job.target.agent.clone(), app: app.clone() };
+        while let (_, Err(error)) = pre_pull(self.cluster.clone(), request()).await {
+            warn!(app = %app.id, %error, "the machine of a mirror cannot pull an image that a failover needs; it tries again");
+            sleep(retries.next_pause()).await;
         }
     }
 
@@ -114,17 +146,24 @@ impl MirrorWorker {
             latest.map_or(every, |latest| Duration::from_millis(clock::now().millis_since(latest.taken_at)))
         };
         let mut missing = self.cluster.volumes.missing.subscribe();
+        let first_pause = every.min(FAILURE_PAUSE_MAX);
+        let mut failures = Backoff::new(first_pause, first_pause * 2_u32.pow(FAILURE_DOUBLINGS));
         loop {
             // A failed snapshot keeps a wipe from deleting the mirror, so that of a missing volume is not left to the interval.
             let is_missing =
                 missing.wait_for(|keys| keys.iter().any(|key| self.job.sources.contains_key(key)));
             let due_in = every.saturating_sub(self.claims()?.iter().map(age).max()?);
-            let _either = timeout(due_in, is_missing).await.is_ok();
+            tokio::select! {
+                () = sleep(due_in) => {}
+                () = self.stopped.notified() => {}
+                _ = is_missing => {}
+            }
             let (step, pause) = match self.patient_snapshot().await {
                 Ok(snapshot) => {
+                    failures.reset();
                     (MirrorStep::Record(self.job.sources.keys().cloned().collect(), snapshot), INTERVAL)
                 }
-                Err(error) => (MirrorStep::Fail(error.to_string()), every.min(FAILURE_PAUSE_MAX)),
+                Err(error) => (MirrorStep::Fail(error.to_string()), failures.next_pause()),
             };
             self.claims()?;
             propose(

@@ -42,7 +42,16 @@ async fn move_and_switch(transfer: &ServedTransfer) -> TransferResult<()> {
         let limit = if copies { HELD_STALL_MAX } else { STALL_MAX };
         transfer.unless_stalled(limit, transfer.patiently(|claim| mirrors::promote(transfer, claim))).await?;
     }
-    transfer.step(VolumeStep::Switch).await
+    let parts = transfer.cluster.state().in_same_transfer(&claim);
+    transfer.step(VolumeStep::Switch).await?;
+    if claim.copies.transfer.as_ref().is_some_and(|it| it.kind == VolumeTransferKind::Failover) {
+        for part in parts {
+            let subject = part.shared_id().map_or_else(|| part.task.instance.owner.path(), str::to_owned);
+            let period = part.copies.mirror.latest.map(|latest| [latest.taken_at, system::clock::now()]);
+            transfer.cluster.notifier.announce_failover(subject, period);
+        }
+    }
+    Ok(())
 }
 
 /// Has the target pull the images, so that the task is not stopped for that, nor for an image that cannot be had there.

@@ -6,7 +6,10 @@ use axum::http::StatusCode;
 use base::ids::AgentId;
 use master::volume_transfers::ServedTransfer;
 use spec::app::MirrorPolicy;
-use state::{FailoverGround, MirrorRefusal, MirrorSetting, MirrorStep, Presence, VolumeClaim, VolumeStep};
+use state::{
+    Command, FailoverGround, MirrorRefusal, MirrorSetting, MirrorStep, Presence, VolumeClaim, VolumeCommand,
+    VolumeStep, VolumeTransferKind,
+};
 
 use super::volumes::{describe, find, named_target};
 use crate::context::ApiContext;
@@ -71,11 +74,15 @@ pub(crate) async fn fail_over(api: &ApiContext, request: &ApiRequest, id: &str) 
             state.host_of(mirror)
         )));
     }
+    let is_disk_dead = api.cluster.observed_conditions().is_disk_dead(&claim.agent);
     let ground = match (request.query.flag("machineIsOff", false), is_away(&claim.agent)) {
-        (true, true) => FailoverGround::MachineOff(set.tasks().map(|task| task.id.clone()).collect()),
+        // A machine that was switched off a moment ago still seems to respond.
+        (true, is_away) if is_away || is_disk_dead => {
+            FailoverGround::MachineOff(set.tasks().map(|task| task.id.clone()).collect())
+        }
         (false, true) => set.check_leases().map(|()| FailoverGround::Request).map_err(conflict)?,
         // Also what a repeated request meets, which would otherwise fail over again.
-        (_, false) if !request.query.flag("force", false) => {
+        (_, false) if !request.query.flag("force", false) && !is_disk_dead => {
             return Err(ApiError::conflict(format!(
                 "Agent {} responds, so `clusterctl volumes move VOLUME` can go to the mirror without a loss. If the data there is damaged, \
                  add `--force`",
@@ -83,9 +90,17 @@ pub(crate) async fn fail_over(api: &ApiContext, request: &ApiRequest, id: &str) 
             )));
         }
         // It reports the ends of its tasks itself.
-        (true, false) => FailoverGround::MachineOff(Vec::new()),
+        (true, _) => FailoverGround::MachineOff(Vec::new()),
         (false, false) => FailoverGround::Request,
     };
+    // A failover that waits for tasks is begun anew without them.
+    if let Some(waiting) = claim.copies.transfer.as_ref().filter(|it| it.kind == VolumeTransferKind::Failover)
+        && matches!(&ground, FailoverGround::MachineOff(tasks) if !tasks.is_empty())
+    {
+        let end =
+            VolumeCommand { volume: claim.key(), id: waiting.id, step: VolumeStep::End { failure: None } };
+        changes::execute(api, Command::Volume(end)).await?;
+    }
     take_step(api, &claim, MirrorStep::FailOver(ground), StatusCode::ACCEPTED).await
 }
 

@@ -322,6 +322,7 @@ async fn reports_of_machines_are_only_for_clients_that_see_all_groups() {
         dns: report("dns"),
         limits: report("limits"),
         is_disk_silent: false,
+        is_disk_dead: false,
         processes: report("processes"),
         logs: None,
         network: None,

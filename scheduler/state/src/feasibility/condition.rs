@@ -70,7 +70,7 @@ impl AgentCondition {
 pub enum ClosedReason {
     #[error("the agent is lost")]
     Lost,
-    #[error("the agent is cordoned or drained (`clusterctl agents resume AGENT`)")]
+    #[error("the agent is cordoned or drained")]
     Cordoned,
     #[error("the agent does not answer")]
     Silent,

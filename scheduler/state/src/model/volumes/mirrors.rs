@@ -13,6 +13,7 @@ use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::{App, FailoverPolicy, MirrorPolicy};
 use spec::task::volumes::VolumeKey;
+use spec::wire::RestartStage;
 
 use super::VolumeClaim;
 use crate::feasibility::speaks;
@@ -64,7 +65,7 @@ pub struct MirrorSnapshot {
     pub copy: VolumeCopy,
     /// Not later than its instant.
     pub taken_at: Timestamp,
-    /// The bytes of its changed blocks.
+    /// The bytes that were sent for it.
     pub sent_bytes: u64,
     /// For how long the tasks were frozen.
     pub pause_millis: u64,
@@ -195,10 +196,27 @@ impl State {
     /// Returns this claim, and those with data that are connected to it.
     pub fn mirror_set(&self, claim: &VolumeClaim) -> MirrorSet<'_> {
         let mut claims = self.transferred_together(claim, VolumeTransferKind::Move);
+        claims.extend(self.left_together(claim).cloned());
         claims.retain(|other| other.has_data || other.task == claim.task);
         let own = self.app_of(&claim.task).filter(|_| claim.job_key.is_none());
         let entries = claims.iter().flat_map(|claim| self.apps_sharing(claim)).chain(own);
         MirrorSet { state: self, apps: entries.map(|entry| (&entry.app.id, &entry.app)).collect(), claims }
+    }
+
+    /// Returns the other volumes that share the mirror of this one, if no app mounts any of them. So a project that is down keeps
+    /// mirrors of one instant.
+    fn left_together<'a>(&'a self, claim: &'a VolumeClaim) -> impl Iterator<Item = &'a VolumeClaim> {
+        let is_left = move |other: &VolumeClaim| {
+            other.agent == claim.agent
+                && other.copies.mirror.target == claim.copies.mirror.target
+                && !other.is_released
+                && self.apps_sharing(other).is_empty()
+        };
+        let has_mirror = claim.copies.mirror.target.is_some() && self.feature_level().since_0_6();
+        let path =
+            claim.shared_id().filter(|_| has_mirror && is_left(claim)).and_then(|id| id.rsplit_once('/'));
+        let group = path.into_iter().flat_map(|(group, _)| self.shared_claims_in(group));
+        group.map(|other| &**other).filter(move |other| other.task != claim.task && is_left(other))
     }
 
     /// Returns the sets with data that have a mirror or should have one.
@@ -273,6 +291,20 @@ impl MirrorSet<'_> {
         self.apps.values().copied()
     }
 
+    /// Whether the tasks have stopped, and nothing is about to start them again.
+    pub fn is_at_rest(&self) -> bool {
+        match self.tasks().next() {
+            Some(_) => self.tasks().all(|task| task.restart_stage() == RestartStage::Stopped),
+            None => !self.is_wanted(),
+        }
+    }
+
+    /// Whether an app is to run with the volumes where they are.
+    fn is_wanted(&self) -> bool {
+        let is_drained = self.state.agents.get(&self.first().agent).is_some_and(|agent| agent.is_draining());
+        !is_drained && self.apps.values().any(|app| app.instances > self.first().index)
+    }
+
     /// Returns an app whose definition asks for the mirrors.
     pub fn asking_app(&self) -> Option<&AppId> {
         self.apps.values().find(|app| asks_for_mirror(app)).map(|app| &app.id)
@@ -336,9 +368,7 @@ impl MirrorSet<'_> {
     /// Checks that the leader may fail over by itself at `now`, once the leases are over.
     pub fn check_automatic(&self, now: Timestamp) -> Result<(), VolumeRefusal> {
         // Tasks that a person has stopped are no reason to lose writes.
-        let is_drained = self.state.agents.get(&self.first().agent).is_some_and(|agent| agent.is_draining());
-        let is_wanted = !is_drained && self.apps.values().any(|app| app.instances > self.first().index);
-        let policy = self.failover().filter(|_| is_wanted).ok_or(MirrorRefusal::NotWanted)?;
+        let policy = self.failover().filter(|_| self.is_wanted()).ok_or(MirrorRefusal::NotWanted)?;
         if let Some(app) = self.apps.values().find(|app| app.failover.is_none()) {
             return Err(MirrorRefusal::NoLease(app.id.clone()).into());
         }
