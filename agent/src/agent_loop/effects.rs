@@ -691,9 +691,9 @@ impl AgentLoop {
         }
         // A client that attaches starts no command, and may have to wait for its container.
         let volumes = if request.attaches() { Vec::new() } else { self.core.volumes_of(&request.task) };
-        let gate = (self.operations.freezer.clone(), volumes);
+        let freezer = self.operations.freezer.clone();
         self.start_task_stream(stream, Some(input), |sender| {
-            exec::run(request, runtime, gate, messages, sender)
+            exec::run(request, runtime, freezer, volumes, messages, sender)
         });
     }
 

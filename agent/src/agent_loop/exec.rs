@@ -23,7 +23,8 @@ const END_OF_TRANSMISSION: u8 = 4;
 pub(super) async fn run(
     request: OpenExec,
     runtime: Option<Arc<dyn Runtime>>,
-    (freezer, volumes): (Arc<Freezer>, Vec<VolumeKey>),
+    freezer: Arc<Freezer>,
+    volumes: Vec<VolumeKey>,
     messages: mpsc::Receiver<Vec<u8>>,
     sender: TaskStreamSender,
 ) {

@@ -62,15 +62,15 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
     for volume in ["data", "wal"] {
         run(&format!("backups restore /shop/{volume}"))?;
     }
-    assert!(run("compose ps -a")?.contains("Exited"));
+    assert!(run("compose ps -a")?.contains("1 completed"));
     assert!(cluster.tasks()?.is_empty());
     run("compose up")?;
     assert_eq!(content()?, "oldold");
-    run("compose down -v")?;
+
     let copies = || anyhow::Ok(cluster.get("/v1/volume-copies")?["copies"].as_array().map_or(0, Vec::len));
-    wait_for("all copies", || Ok(copies()? == 6))?;
+    wait_for("all copies", || Ok(copies()? == 4))?;
     assert!(run("volumes remove /sho --copies").is_err());
     run("volumes remove /shop --copies")?;
-    assert_eq!(copies()?, 0);
-    Ok(())
+    assert_eq!((copies()?, content()?), (0, "oldold".to_owned()));
+    run("compose down -v").map(drop)
 }

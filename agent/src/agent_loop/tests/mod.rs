@@ -557,7 +557,7 @@ async fn a_command_without_input_and_output_is_killed_after_some_hours() {
     let start = Instant::now();
     let runtime: Arc<dyn Runtime> = fake.clone();
     let _task_stream = TaskStream::start(1, outgoing, Some(input.clone()), |sender| {
-        exec::run(request, Some(runtime), Default::default(), messages, sender)
+        exec::run(request, Some(runtime), Default::default(), Vec::new(), messages, sender)
     });
     tokio::time::sleep(Duration::from_secs(EXEC_IDLE_SECONDS_MAX - 1)).await;
     input.send(ExecMessage::Input(b"x".to_vec()).encode()).await.unwrap();

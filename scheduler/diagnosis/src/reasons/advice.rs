@@ -52,7 +52,7 @@ pub enum Advice {
     ChangeRequirements,
     #[error(
         "make the agent that has the data available again. If its machine is gone, `clusterctl volumes` lists any mirror or other \
-         copy to continue with, and `clusterctl backups` the last backup"
+         copy to continue with, and `clusterctl backups` the last backup. `kill --wipe` goes on without the data"
     )]
     RestoreData,
     #[error("let agents take tasks again: `clusterctl agents` shows why they take none")]
