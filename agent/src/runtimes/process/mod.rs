@@ -335,6 +335,10 @@ impl Runtime for ProcessRuntime {
         Ok(Some(cgroup_name(task)).filter(|name| !Cgroup::new(name).pids().is_empty()))
     }
 
+    fn known_cgroup(&self, task: &TaskId) -> Option<String> {
+        self.has_cgroups.then(|| cgroup_name(task))
+    }
+
     fn process_count(&self, task: &TaskId) -> u64 {
         Cgroup::new(cgroup_name(task)).process_count()
     }
