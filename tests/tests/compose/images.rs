@@ -115,6 +115,8 @@ fn an_older_build_needs_asking_for_and_a_changed_file_outlives_its_task() -> any
         })?;
         let copies = cluster.get("/v1/volume-copies")?;
         let copy = copies["copies"][0]["id"].as_str().context("no copy")?;
+        let status = cluster.run(&["status", "/shop/web"])?;
+        assert!(status.contains(&format!("volumes backup {copy} {copy}.tar`")), "{status}");
         assert!(failing(&mut cluster.clusterctl(&["volumes", "remove", copy])?)?.contains("still uses"));
 
         build(scratch, 1)?;

@@ -98,7 +98,7 @@ pub async fn plan(
     for (name, folder) in kept {
         if folder.found == LocalPath::Absent && name.starts_with("dir.") {
             note(&format!(
-                "what is written to {} stays in the cluster: `clusterctl volumes backup {}/{name} FILE.tar --live` fetches it",
+                "what is written to {} stays in the cluster: `clusterctl volumes backup {}/{name} {name}.tar --live` fetches it",
                 folder.shown, deployed.group
             ));
         }

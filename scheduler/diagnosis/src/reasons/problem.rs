@@ -240,8 +240,8 @@ pub enum ProblemReason {
     CopyOffered { copy: String, host: String, written_at: Timestamp },
     #[error(
         "its tasks now use other data, and the earlier copy on {host}, last written at {written_at}, may have writes that \
-         exist nowhere else{}; to do: save it with `clusterctl volumes backup {copy} FILE` if you need them, and delete it with \
-         `clusterctl volumes remove {copy}`",
+         exist nowhere else{}; to do: save it with `clusterctl volumes backup {copy} {copy}.tar` if you need them, and delete \
+         it with `clusterctl volumes remove {copy}`",
         more_copies(*.others)
     )]
     FormerCopy { copy: String, host: String, written_at: Timestamp, others: usize },
@@ -253,7 +253,7 @@ pub enum ProblemReason {
     UnknownCopy { copy: String, host: String, written_at: Timestamp, others: usize },
     #[error(
         "a task has changed its own copy of {}, which no other task gets{}; to do: fetch it with `clusterctl volumes backup {copy} \
-         FILE.tar`, and once the task has ended, delete it with `clusterctl volumes remove {copy}`",
+         {copy}.tar`, and once the task has ended, delete it with `clusterctl volumes remove {copy}`",
         .paths.join(", "),
         more_copies(*.others)
     )]
