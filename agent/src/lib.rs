@@ -27,7 +27,6 @@ pub mod resolver;
 pub mod runtimes;
 pub mod sandbox;
 mod saving;
-mod snapshots;
 pub mod standby;
 pub mod storage;
 pub mod task;

@@ -176,10 +176,9 @@ impl Master {
         tasks.spawn(problem_reporter::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::notifications::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(route_certificates::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(master::volume_transfers::run(cluster.clone(), shutdown.clone()));
+        tasks.spawn(master::volumes::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::leader::expiry_driver::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::leader::log_shipping::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(master::scheduled_backups::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(tree_store::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(load_copies::run(cluster.clone(), peers.clone(), data_dir.clone(), shutdown.clone()));
         tasks.spawn(leader_probe::run(cluster.clone(), shutdown.clone()));

@@ -1,8 +1,11 @@
 //! Tests that no copy of a volume is deleted unless a person names it, on machines that share no files.
 
+mod database;
 mod last_copy;
+mod protection;
 mod released;
 mod together;
+mod upgraded;
 
 use std::fs;
 use std::path::Path;

@@ -10,22 +10,23 @@ use tokio::sync::oneshot;
 use tracing::debug;
 use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};
 
+use super::AgentLoop;
 use super::operations::AgentEvent;
 use super::pre_pulls::PrePullLaunch;
-use super::{AgentLoop, volume_copies};
 use crate::connection::leader_client::SessionAddress;
 use crate::core::Effect;
 use crate::log_archiver::LogArchiver;
 use crate::sandbox::task_view::TaskView;
 use crate::storage::data_dir::DataDir;
-use crate::storage::volume_calls;
+use crate::storage::volumes::snapshots::Snapshots;
+use crate::storage::volumes::{backup_calls, copy_calls, mirror_calls, transfer_calls};
 use crate::task::{Runtime, not_running};
 use crate::trees::TreeCache;
 
 /// What the answer to one call needs of the agent.
 pub(super) struct CallContext {
     disk: Arc<DataDir>,
-    snapshots: crate::snapshots::Snapshots,
+    snapshots: Snapshots,
     trees: TreeCache,
     archiver: TransferResult<Arc<LogArchiver>>,
     /// The runtime of the task that the call is about, unless the task has been removed from it.
@@ -56,7 +57,7 @@ impl AgentLoop {
             if let Some(leader) = self.outgoing().filter(|_| self.registry.get(RuntimeKind::Hollow).is_none())
             {
                 let report =
-                    volume_copies::report(self.disk.clone(), self.options.gc_disk_headroom, leader.clone());
+                    copy_calls::report(self.disk.clone(), self.options.gc_disk_headroom, leader.clone());
                 tokio::spawn(async move {
                     tokio::select! {
                         () = report => {}
@@ -116,7 +117,7 @@ impl AgentLoop {
         };
         let runtime = match call {
             AgentCall::Backup(call) => {
-                super::backup_calls::task_of(call).and_then(|task| self.core.runtime_of(task))
+                backup_calls::task_of(call).and_then(|task| self.core.runtime_of(task))
             }
             AgentCall::KeepVolume(at, _) => self.core.runtime_of(&at.task),
             AgentCall::ReadFiles(at) | AgentCall::WriteFiles(at) => self.core.runtime_of(&at.task),
@@ -145,8 +146,7 @@ impl AgentLoop {
             }
             _ => false,
         };
-        let dumping =
-            if let AgentCall::Backup(call) = call { super::backup_calls::task_of(call) } else { None };
+        let dumping = if let AgentCall::Backup(call) = call { backup_calls::task_of(call) } else { None };
         CallContext {
             task_volumes: dumping.map(|task| self.core.volumes_of(task)).unwrap_or_default(),
             is_volume_in_use,
@@ -175,18 +175,15 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
             TaskView::of_ended(context.disk.sandboxes().clone(), at.task).await?.read(at.path).await
         }
         AgentCall::Volume(call) => {
-            volume_copies::answer_transfer(context.disk, call, context.is_volume_in_use, body).await
+            copy_calls::answer_transfer(context.disk, call, context.is_volume_in_use, body).await
         }
         AgentCall::Copy(call) => {
-            volume_copies::answer(context.disk, call, context.is_volume_in_use, context.docker_socket).await
+            copy_calls::answer(context.disk, call, context.is_volume_in_use, context.docker_socket).await
         }
         AgentCall::Mirror(call) => {
-            crate::snapshots::mirror_calls::answer(context.snapshots, call, context.is_volume_in_use, body)
-                .await
+            mirror_calls::answer(context.snapshots, call, context.is_volume_in_use, body).await
         }
-        AgentCall::PackSnapshot(key, pause_millis_max) => {
-            context.snapshots.pack(&key, pause_millis_max).await
-        }
+        AgentCall::PackSnapshot(key, pause_millis_max) => context.snapshots.pack(key, pause_millis_max).await,
         AgentCall::KeepVolume(at, name) => {
             super::task_writes::keep_volume(context.runtime, &context.disk, at, name).await
         }
@@ -197,7 +194,7 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
         AgentCall::Peer(_) => Err(TransferError::Refused("transfers cannot be nested".to_owned())),
         AgentCall::Backup(call) => {
             let CallContext { disk, trees, runtime, snapshots, task_volumes, .. } = context;
-            super::backup_calls::BackupWorker { disk, trees, runtime, snapshots, task_volumes }
+            backup_calls::BackupWorker { disk, trees, runtime, snapshots, task_volumes }
                 .answer(*call, body)
                 .await
         }
@@ -221,7 +218,7 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
         }
         AgentCall::SearchLogs => context.archiver?.search(body).await,
         AgentCall::ShipLogs(is_on) => context.archiver?.ship(is_on, body).await,
-        AgentCall::MeasureVolumes => volume_calls::measure(context.disk.volumes(), body).await,
+        AgentCall::MeasureVolumes => transfer_calls::measure(context.disk.volumes(), body).await,
         AgentCall::ProbeNetwork(machines) => {
             crate::network::probe(machines, context.disk.root().to_owned()).await
         }

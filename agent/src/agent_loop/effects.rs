@@ -246,7 +246,7 @@ impl AgentLoop {
                     // Without a contact on the disk, the next agent and the standby process take the lease for over.
                     self.save_contact();
                 }
-                let volumes = super::volume_copies::StartingVolumes::keys_of(&request);
+                let volumes = crate::storage::volumes::copy_calls::StartingVolumes::keys_of(&request);
                 if let Some((runtime, launch, secrets)) = self.prepare(request) {
                     self.operations.start(runtime, launch, secrets, volumes, self.disk.clone());
                 }

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::task_streams::TaskStreamSender;
-use crate::snapshots::freezer::Freezer;
+use crate::storage::volumes::freezer::Freezer;
 use crate::task::{ExecInput, ExecOutput, ExecSession, Runtime, RuntimeError};
 
 /// What a person types at a terminal to end the input (Ctrl-D).

@@ -2,7 +2,6 @@
 //! connection to the leader. It makes no decisions about tasks itself.
 
 mod agent_calls;
-mod backup_calls;
 mod checkpoints;
 mod disk_limits;
 mod effects;
@@ -22,7 +21,6 @@ mod task_streams;
 mod task_trees;
 mod task_writes;
 mod timer;
-mod volume_copies;
 mod volume_users;
 
 use std::collections::HashMap;

@@ -30,7 +30,6 @@ use super::agent_calls::ArrivedCall;
 use super::logs;
 use super::sandbox_collector::{SandboxChange, with_room};
 use super::task_trees::{fetch_files, fetch_image, prepare_saved_files, seed_volumes};
-use super::volume_copies::StartingVolumes;
 use crate::core::AgentIdentity;
 use crate::core::MeasuredMemory;
 use crate::core::checks::probe_spec::ProbeSpec;
@@ -43,8 +42,9 @@ use crate::log_archiver::LogArchiver;
 use crate::probes::{image_health, prober};
 use crate::sandbox::{self, FetchRules, FetchUsers};
 use crate::saving::{TaskSaver, TaskSavers};
-use crate::snapshots::freezer::Freezer;
 use crate::storage::data_dir::{DataDir, DiskError};
+use crate::storage::volumes::copy_calls::StartingVolumes;
+use crate::storage::volumes::freezer::Freezer;
 use crate::task::{Exit, LaunchSpec, ObservedTask, ProgressFn, Runtime, RuntimeError, Signal};
 use crate::trees::TreeCache;
 

@@ -10,8 +10,8 @@ use tracing::{debug, warn};
 use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
 
 use super::AgentLoop;
-use super::volume_copies::on_disk;
 use crate::storage::data_dir::DataDir;
+use crate::storage::volumes::copy_calls::on_disk;
 use crate::task::Runtime;
 
 /// Shortest pause between two reviews, in durations of one: they take at most 2 % of the time.

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use base::ids::TaskId;
+use spec::task::runtime::RuntimeKind;
 use spec::task::volumes::VolumeKey;
 use tokio::sync::{mpsc, oneshot};
 
@@ -11,8 +12,8 @@ use super::AgentLoop;
 use super::operations::AgentEvent;
 use crate::core::Effect;
 use crate::runtimes::cgroup::Cgroup;
-use crate::snapshots::freezer::TaskGroups;
-use crate::snapshots::{Snapshots, try_again};
+use crate::storage::volumes::freezer::TaskGroups;
+use crate::storage::volumes::snapshots::{Snapshots, try_again};
 use crate::task::{Runtime, RuntimeError};
 
 /// A task with its runtime, or with the reason why that is unavailable.
@@ -30,6 +31,7 @@ impl AgentLoop {
         Snapshots {
             disk: self.disk.clone(),
             freezer: self.operations.freezer.clone(),
+            docker: self.registry.get(RuntimeKind::Docker),
             shim: self.options.shim.clone(),
             find_users: Arc::new(move |volumes| Box::pin(find_users(events.clone(), volumes))),
         }

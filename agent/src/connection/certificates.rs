@@ -29,8 +29,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use crate::host::disk_error::{DiskError, io_error};
 use crate::options::AgentOptions;
-use crate::storage::data_dir::{DiskError, io_error};
 
 /// The file in the data directory of an agent.
 const CERTIFICATE_FILE: &str = "certificate.pem";

@@ -37,6 +37,8 @@ use uuid::Uuid;
 
 use crate::core::AgentIdentity;
 use crate::core::TaskCheckpoint;
+pub use crate::host::disk_error::DiskError;
+pub(crate) use crate::host::disk_error::io_error;
 use crate::host::reserve_files::ReserveFiles;
 use crate::sandbox::Sandboxes;
 use crate::storage::hollow_identities::HollowIdentities;
@@ -59,32 +61,6 @@ pub(crate) const FILE_PREFIXES: [&str; 9] = [
 
 /// The file with the time of the last contact with a leader.
 const LEADER_CONTACT_FILE: &str = "leader-contact.json";
-
-/// Why the data directory cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum DiskError {
-    /// Another agent is using the directory.
-    #[error("another agent uses {0}: stop it, or give this one a --data-dir of its own")]
-    InUse(PathBuf),
-    /// A file is damaged. The agent does not start with a new identity by itself.
-    #[error("{path} is damaged ({why}): restore it from a copy, or remove {dir} to join as a new agent")]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with the file.
-        why: String,
-        /// The agent's data directory.
-        dir: PathBuf,
-    },
-    /// Reading or writing failed.
-    #[error("{path}: {source}")]
-    Io {
-        /// The file or directory.
-        path: PathBuf,
-        /// The error of the operating system.
-        source: io::Error,
-    },
-}
 
 /// The data directory, locked for this agent.
 #[derive(Debug)]
@@ -327,10 +303,6 @@ fn write_reserved(
 ) -> Result<(), DiskError> {
     let json = serde_json::to_vec(value).map_err(io::Error::from);
     json.and_then(|json| reserve.write(path, &json, durable)).map_err(io_error(path))
-}
-
-pub(crate) fn io_error(path: &Path) -> impl FnOnce(io::Error) -> DiskError + '_ {
-    |source| DiskError::Io { path: path.to_owned(), source }
 }
 
 #[cfg(test)]

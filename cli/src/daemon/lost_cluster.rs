@@ -8,7 +8,7 @@ use backups::{Repository, Watch};
 use base::time::Timestamp;
 use master::backup::BackupHeader;
 use master::recovery::{self, NewCluster, RestoredKeys};
-use master::scheduled_backups::{RestoreMode, restored_cluster};
+use master::volumes::backups::{RestoreMode, restored_cluster};
 use spec::backups::{BackupSnapshot, BackupSubject, KEYS_FILE, STATE_FILE};
 
 use crate::backup_target;

@@ -20,6 +20,9 @@ described_objects! {
         /// Tasks that ran on agents which do not answer now, if there are any.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub tasks_silent: Option<usize>,
+        /// The first 20 apps whose tasks stop when they have had no leader for some time, with that time in seconds.
+        #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+        pub lease_seconds: std::collections::BTreeMap<String, u64>,
         /// Only if there are volumes, or backups are on.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub backups: Option<crate::BackupSummary>,

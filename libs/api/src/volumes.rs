@@ -74,6 +74,9 @@ described_objects! {
         pub automatic_failover: bool,
         /// The other shared volumes that are mirrored, and fail over, with this one.
         pub together: Vec<String>,
+        /// The time of a backup that is newer, so that a restore loses less than a failover.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub newer_backup_at: Option<Timestamp>,
         /// Why the last attempt has failed.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub failure: Option<String>,

@@ -1,8 +1,9 @@
 //! The layout of a repository's files, on any storage.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
@@ -43,6 +44,9 @@ pub(crate) struct Backend {
     pub(crate) readahead: Mutex<VecDeque<(Id, u32, Bytes)>>,
     /// rustic asks for this file several times whenever it opens the repository.
     pub(crate) config: OnceLock<Bytes>,
+    /// Whether new snapshots go to `drafts` instead of the storage, where somebody might restore them.
+    pub(crate) holds_snapshots: AtomicBool,
+    pub(crate) drafts: Mutex<BTreeMap<Id, Bytes>>,
 }
 
 fn path_of(kind: FileType, id: &Id) -> String {
@@ -124,8 +128,9 @@ impl ReadBackend for Backend {
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
+        let draft = self.drafts.lock().unwrap_or_else(PoisonError::into_inner).get(id).cloned();
         // Every file has at least a nonce and a MAC.
-        self.read(&path_of(kind, id), None, 32)
+        draft.map_or_else(|| self.read(&path_of(kind, id), None, 32), Ok)
     }
 
     fn read_partial(
@@ -165,6 +170,11 @@ impl ReadBackend for Backend {
 
 impl WriteBackend for Backend {
     fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
+        if kind == FileType::Snapshot && self.holds_snapshots.load(Ordering::Relaxed) {
+            let draft = content.into_vec().concat().into();
+            self.drafts.lock().unwrap_or_else(PoisonError::into_inner).insert(*id, draft);
+            return Ok(());
+        }
         self.access("write to", |storage| storage.write(&path_of(kind, id), content.into_vec()))
     }
 

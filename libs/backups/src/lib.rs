@@ -15,6 +15,6 @@ mod tests;
 mod watch;
 
 pub use read::OpenSnapshot;
-pub use repository::Repository;
+pub use repository::{Draft, Repository};
 pub use source::{FileContent, NamedFile};
 pub use watch::Watch;

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use base::time::Timestamp;
+use blobs::Capture;
 use rustic_core::jiff::tz::TimeZone;
 use rustic_core::repofile::{SnapshotFile, SnapshotId};
 use rustic_core::{
@@ -33,6 +35,10 @@ pub struct Repository {
     watch: Watch,
 }
 
+/// The resting files of a volume, which are in the repository. Only the [`Repository`] that has saved them knows their list.
+#[derive(Debug)]
+pub struct Draft(String);
+
 impl Repository {
     /// Checks the form of a target, without any I/O.
     pub fn new(target: &BackupTarget, watch: Watch) -> io::Result<Self> {
@@ -52,6 +58,8 @@ impl Repository {
             watch: watch.clone(),
             readahead: Mutex::default(),
             config: OnceLock::new(),
+            holds_snapshots: AtomicBool::new(false),
+            drafts: Mutex::default(),
         };
         Ok(Self { backend: Arc::new(backend), key: target.key.clone(), watch })
     }
@@ -143,7 +151,7 @@ impl Repository {
         Ok(OpenSnapshot { repository, root, backend: self.backend.clone() })
     }
 
-    /// Saves a directory, and returns its size. All files are read, since writes through `mmap` may leave their times unchanged.
+    /// Saves a directory that nothing writes to, and returns its size.
     pub fn save_directory(
         &self,
         subject: &BackupSubject,
@@ -151,7 +159,32 @@ impl Repository {
         at: Timestamp,
         root: &Path,
     ) -> io::Result<u64> {
-        self.save(subject, origin, at, source::walk(root)?, None)
+        let staging = tempfile::tempdir()?;
+        let mut capture = Capture::in_place(root, staging.path())?;
+        let draft = self.save_draft(&capture)?;
+        capture.last_pass(None, &|_| Ok(()))?;
+        self.save_capture(subject, origin, at, capture, draft)
+    }
+
+    /// Uploads the resting files of a capture from where they are. No snapshot names them yet, since they are of no one instant.
+    pub fn save_draft(&self, capture: &Capture) -> io::Result<Draft> {
+        let entries = source::captured(capture.resting_files()?);
+        self.backend.holds_snapshots.store(true, Ordering::Relaxed);
+        let saved = self.archive(SnapshotFile::default(), "draft", entries, None);
+        self.backend.holds_snapshots.store(false, Ordering::Relaxed);
+        Ok(Draft(saved?.id.to_hex().to_string()))
+    }
+
+    /// Saves a capture that has had its last pass, and returns its size. Only its staged files are read.
+    pub fn save_capture(
+        &self,
+        subject: &BackupSubject,
+        origin: &str,
+        at: Timestamp,
+        capture: Capture,
+        draft: Draft,
+    ) -> io::Result<u64> {
+        self.save(subject, origin, at, source::captured(capture.into_files()?), Some(draft.0))
     }
 
     /// Saves some files, and returns their size.
@@ -190,13 +223,22 @@ impl Repository {
             BackupSubject::Volume(key) => format!("gantry-volume={key}"),
             _ => format!("gantry-{}={}", subject.kind(), subject.name()),
         });
+        let saved = self.archive(file, subject.name(), entries, parent)?;
+        Ok(saved.summary.map_or(0, |summary| summary.total_bytes_processed))
+    }
+
+    fn archive(
+        &self,
+        file: SnapshotFile,
+        name: &str,
+        entries: Entries,
+        parent: Option<String>,
+    ) -> io::Result<SnapshotFile> {
         let parent = ParentOptions::default().force(parent.is_none()).parents(Vec::from_iter(parent));
         let options = BackupOptions::default().parent_opts(parent);
         let source = Source(Mutex::new(Some(entries)), self.watch.clone());
         let repository = self.in_parallel(LARGE_READS_AT_ONCE, |repository| repository.to_indexed_ids())?;
-        let saved =
-            self.watch.explain(repository.archive(&options, &source, file, &[subject.name().into()]))?;
-        Ok(saved.summary.map_or(0, |summary| summary.total_bytes_processed))
+        self.watch.explain(repository.archive(&options, &source, file, &[name.into()]))
     }
 
     /// Checks that all snapshots are complete, verifies all or some data against its hashes, and restores a sample.
@@ -224,7 +266,11 @@ impl Repository {
     /// Deletes the expired snapshots of `origin`. Their data is only marked, and a later call deletes it after 23 hours, or takes it
     /// back if a backup has used it meanwhile.
     pub fn prune(&self, origin: &str, retention: Retention) -> io::Result<()> {
-        let expired = retention.expired(&self.snapshots()?, origin);
+        let snapshots = self.snapshots()?;
+        let expired = retention.expired(&snapshots, origin);
+        for old in snapshots.iter().filter(|snapshot| expired.contains(&snapshot.id)) {
+            tracing::info!(id = old.id, of = old.subject.name(), at = %old.at, "forgetting a backup that later ones have displaced");
+        }
         self.in_parallel(LARGE_READS_AT_ONCE, |repository| {
             repository
                 .delete_snapshots(&expired.iter().map(|id| id.parse()).collect::<RusticResult<Vec<_>>>()?)?;

@@ -1,16 +1,15 @@
 //! The files of a new snapshot. Unlike rustic's own source it looks up no names of users, which a static binary cannot do.
 
-use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use fs_tree::handle::{look_in, naming};
+use blobs::{CapturedEntry, CapturedFiles, CapturedKind};
+use fs_tree::handle::naming;
+use fs_tree::metadata::SpecialFile;
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
-use rustix::fs::FileType;
 
 use crate::watch::Watch;
 
@@ -74,69 +73,52 @@ pub(crate) fn file_entry(file: NamedFile, earlier: Option<Node>) -> Option<Entry
     Some(Entry { node: Node::new_node(path.as_os_str(), NodeType::File, meta), path, open: Some(content) })
 }
 
-/// Walks a directory that nothing writes to.
-pub(crate) fn walk(root: &Path) -> io::Result<Entries> {
-    let root = root.to_owned();
-    let mut waiting = children(&root, Path::new(""))?;
-    Ok(Box::new(std::iter::from_fn(move || {
-        let path = waiting.pop()?;
-        let entry = entry_at(&root, &path).and_then(|entry| {
-            if entry.node.is_dir() {
-                // Deeper ones could not be restored.
-                fs_tree::check_levels(&path)?;
-                waiting.extend(children(&root, &path)?);
+/// Returns the entries of a capture. rustic takes a file without content from the parent snapshot, if that has its size and times.
+pub(crate) fn captured(files: CapturedFiles) -> Entries {
+    Box::new(files.map(|file| {
+        let (entry, content) = file?;
+        let node = node_of(&entry).map_err(naming(Path::new(""), &entry.path))?;
+        let open: Option<Box<dyn Read + Send>> = match content {
+            // A file that is read in place may grow for ever.
+            Some(file) => Some(Box::new(file.take(entry.size))),
+            None => (entry.size == 0).then(|| Box::new(io::empty()) as _),
+        };
+        Ok(Entry { path: entry.path, node, open })
+    }))
+}
+
+/// Refuses what could not be restored.
+fn node_of(entry: &CapturedEntry) -> io::Result<Node> {
+    let (kind, kind_bits) = match &entry.kind {
+        CapturedKind::File => (NodeType::File, 0),
+        CapturedKind::Directory => fs_tree::check_levels(&entry.path).map(|_| (NodeType::Dir, 1 << 31))?,
+        CapturedKind::Symlink(target) => (NodeType::from_link(target), 1 << 27),
+        CapturedKind::Special(special) => match special.check_harmless().map(|()| *special)? {
+            SpecialFile::Character(major, minor) => {
+                (NodeType::Chardev { device: rustix::fs::makedev(major, minor) as _ }, 1 << 26 | 1 << 21)
             }
-            Ok(entry)
-        });
-        Some(entry.map_err(naming(Path::new(""), &path)))
-    })))
-}
-
-/// Returns the paths in a directory, the last first.
-fn children(root: &Path, path: &Path) -> io::Result<Vec<PathBuf>> {
-    let paths = fs::read_dir(root.join(path))?.map(|entry| Ok(path.join(entry?.file_name())));
-    let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
-    paths.sort_by(|one, other| other.as_os_str().cmp(one.as_os_str()));
-    Ok(paths)
-}
-
-fn entry_at(root: &Path, path: &Path) -> io::Result<Entry> {
-    let whole = root.join(path);
-    let name = path.file_name().unwrap_or_default();
-    let handle = look_in(&File::open(whole.parent().unwrap_or(root))?, name)?;
-    let found = handle.metadata()?;
-    let (kind, kind_bits) = match FileType::from_raw_mode(found.mode()) {
-        FileType::RegularFile => (NodeType::File, 0),
-        FileType::Directory => (NodeType::Dir, 1 << 31),
-        FileType::Symlink => (NodeType::from_link(&fs::read_link(&whole)?), 1 << 27),
-        FileType::BlockDevice => (NodeType::Dev { device: found.rdev() }, 1 << 26),
-        FileType::CharacterDevice => (NodeType::Chardev { device: found.rdev() }, 1 << 26 | 1 << 21),
-        FileType::Fifo => (NodeType::Fifo, 1 << 25),
-        FileType::Socket | FileType::Unknown => (NodeType::Socket, 1 << 24),
+            _ => (NodeType::Fifo, 1 << 25),
+        },
     };
-    let special: u32 =
-        SPECIAL_BITS.iter().filter(|(unix, _)| found.mode() & unix != 0).map(|(_, go)| go).sum();
-    let mtime = Timestamp::new(found.mtime(), found.mtime_nsec() as i32).ok();
-    let is_linked = !found.is_dir() && found.nlink() > 1;
+    let special: u32 = SPECIAL_BITS.iter().filter(|(unix, _)| entry.mode & unix != 0).map(|(_, go)| go).sum();
+    let mtime = Timestamp::new(entry.stamp.mtime, entry.stamp.mtime_nanos as i32).ok();
     let mut meta = Metadata {
-        mode: Some(found.mode() & 0o777 | special | kind_bits),
+        mode: Some(entry.mode & 0o777 | special | kind_bits),
         mtime,
         atime: mtime,
-        ctime: mtime,
-        uid: Some(found.uid()),
-        gid: Some(found.gid()),
-        // Each copy has other inodes, with which no directory would be deduplicated.
-        inode: if is_linked { found.ino() } else { 0 },
-        links: if is_linked { found.nlink() } else { 1 },
-        size: if found.is_file() { found.len() } else { 0 },
+        ctime: Timestamp::new(entry.ctime.0, entry.ctime.1 as i32).ok(),
+        uid: Some(entry.stamp.uid),
+        gid: Some(entry.stamp.gid),
+        inode: entry.inode,
+        links: if entry.kind == CapturedKind::Directory { 1 } else { entry.links },
+        size: entry.size,
         ..Metadata::default()
     };
-    for (at, (name, value)) in fs_tree::metadata::read_xattrs(&handle)?.into_iter().enumerate() {
+    for (at, (name, value)) in entry.xattrs.iter().enumerate() {
         // rustic does not export the type.
-        let attribute = serde_json::json!({"name": String::from_utf8_lossy(&name), "value": null});
+        let attribute = serde_json::json!({"name": String::from_utf8_lossy(name), "value": null});
         meta.extended_attributes.push(serde_json::from_value(attribute)?);
-        meta.extended_attributes[at].value = Some(value);
+        meta.extended_attributes[at].value = Some(value.clone());
     }
-    let open = found.is_file().then(|| File::open(&whole)).transpose()?.map(|file| Box::new(file) as _);
-    Ok(Entry { path: path.to_owned(), node: Node::new_node(name, kind, meta), open })
+    Ok(Node::new_node(entry.path.file_name().unwrap_or_default(), kind, meta))
 }

@@ -57,6 +57,33 @@ fn a_volume_comes_back_with_its_links_modes_times_and_attributes_under_another_n
 }
 
 #[test]
+fn a_backup_stages_only_what_changes_after_its_draft_and_never_shows_that() {
+    let [dir, from, staging, to] = [(); 4].map(|()| tempfile::tempdir().unwrap());
+    let open = create(dir.path());
+    shell(
+        from.path(),
+        "mkdir -p data/d; cd data; seq 900000 > rests; for f in a b d/c; do echo old > $f; done; sleep 3.1",
+    );
+    let (repository, mut capture) = (open(), blobs::Capture::in_place(from.path(), staging.path()).unwrap());
+    let draft = repository.save_draft(&capture).unwrap();
+    assert_eq!(shell(dir.path(), "find . -path './snapshots/*' -type f"), "");
+    shell(from.path(), "cd data; touch -r a time; echo new > a; touch -r time a; rm b; mv d e");
+    capture.set_open_files(Some(Vec::new()));
+    capture.last_pass(None, &|_| Ok(())).unwrap();
+    assert!(capture.staged_bytes() < 100, "{}", capture.staged_bytes());
+    let content = |dir: &Path| shell(dir, "find . -type f -exec cksum {} + | sort");
+    let expected = content(from.path());
+    shell(from.path(), "rm -r data");
+    repository.save_capture(&Cluster, "own", AT, capture, draft).unwrap();
+    let mut archive = Vec::new();
+    let saved = open().snapshot(&open().snapshots().unwrap()[0].id).unwrap();
+    saved.write_volumes(&["data".into()], &mut archive).unwrap();
+    blobs::unpack_tar(archive.as_slice(), to.path(), |_, _| Ok(())).unwrap();
+    assert_eq!(content(to.path()), expected);
+    open().check(true).unwrap();
+}
+
+#[test]
 fn an_unreadable_file_leaves_no_snapshot_unless_it_is_immutable_and_saved() {
     let dir = tempfile::tempdir().unwrap();
     let open = create(dir.path());

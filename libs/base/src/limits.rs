@@ -97,6 +97,8 @@ limits! {
     REPLACED_COPY_SECONDS: u64 = 86_400;
     /// Copies of volumes that an agent lists. With the longest ids they fill half a frame.
     VOLUME_COPIES_LISTED_MAX: usize = 5_000;
+    /// Groups, apps and volumes for which `clusterctl volumes mirror` remembers its options.
+    MIRROR_DEFAULTS_MAX: usize = 10_000;
     /// Seconds for which a transfer may send nothing while its task is stopped. The last pass of a move also gets twice the time of
     /// the pass before it, since it reads the same files.
     HELD_STALL_SECONDS: u64 = 60;

@@ -18,7 +18,7 @@ pub struct BlockHash(pub [u8; 32]);
 impl BlockHash {
     /// Stands for a block of zeros of any length. It is neither sent nor stored.
     pub const HOLE: Self = Self([0; 32]);
-    /// Stands for a block that could not be written. It differs from every real one.
+    /// Stands for a block that could not be read or written. It differs from every real one.
     pub(crate) const UNKNOWN: Self = Self([0xff; 32]);
 
     /// Returns the hash of a block, or [`Self::HOLE`].
@@ -73,5 +73,11 @@ pub trait BlockSource {
     /// Returns a local file that is positioned at a checked copy of the block, from which the kernel can clone it.
     fn locate(&mut self, _block: BlockRef) -> io::Result<Option<File>> {
         Ok(None)
+    }
+
+    /// Writes the pages in which a block of `file` differs from its earlier content, and returns whether the source has them. `entry`
+    /// is the position of the file in its tree, and `number` that of the block in the file.
+    fn write_pages(&mut self, _entry: usize, _number: usize, _file: &File) -> io::Result<bool> {
+        Ok(false)
     }
 }

@@ -1,31 +1,70 @@
 //! Captures a directory that is in use. Passes copy its changed files into a staging directory, and its writers are paused only for
 //! the last one. Everything else, such as hashing, reads the staged files afterwards.
+//!
+//! A pass looks only at what inotify has reported, and at the files that writers have open. A file that rests is never staged if a
+//! baseline has it, or if a backup has read it in place.
 
-use std::collections::HashMap;
+mod listing;
+mod staged;
+#[cfg(target_os = "linux")]
+mod watch;
+
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fs_tree::handle::{reflink, sync_file_system};
-use rustix::fs::SeekFrom;
-use rustix::io::Errno;
+use fs_tree::handle::{is_gone, look_at, naming, reflink, sync_file_system};
+use listing::Listing;
+pub use listing::{CapturedEntry, CapturedKind};
+use staged::StagedFile;
+#[cfg(target_os = "linux")]
+use watch::Watch;
 
+use crate::block::{BLOCK_BYTES, BlockHash};
 use crate::frames::BlockReader;
-use crate::scan::{ChangeMark, Scan, ScanMode, outline, scan};
-use crate::tree::{Tree, TreeEntry, TreeEntryKind};
-use crate::write::{WriteOptions, write_tree};
+use crate::pages::{PageHashes, write_change};
+use crate::scan::{BlockPlace, ChangeMark, Scan};
+use crate::tree::{EntryExtras, Tree, TreeEntry, TreeEntryKind, check_count, check_manifest};
+use crate::write::{WriteOptions, block_changes, write_tree};
 
-/// Two buffers of this size stay in the processor's cache.
-const CHUNK_BYTES: usize = 128 << 10;
-const CLONE_STEP_BYTES: u64 = 16 << 20;
-const PAGE_BYTES: usize = 4096;
 /// Beyond this many files, one flush of their file system is cheaper than one of each.
 const SINGLE_FLUSHES_MAX: usize = 256;
-/// tmpfs never writes a page back, so writes through a mapping leave no trace in a file's times.
-const TMPFS_MAGIC: i128 = 0x0102_1994;
+/// The clone of a file stays until the next capture if the file has this many blocks, and at most a quarter of them have changed.
+/// That saves reading the others, but makes the first write to each page slower.
+const KEPT_CLONE_BLOCKS_MIN: usize = 64;
+/// Each keeps a file open.
+const KEPT_CLONES_MAX: usize = 64;
+
+/// May refuse the bytes that a file adds to the disk.
+type Admit<'a> = &'a dyn Fn(u64) -> io::Result<()>;
+
+/// Entries in the order of their paths, without the root, each with its content if that is to be read.
+pub type CapturedFiles = Box<dyn Iterator<Item = io::Result<(CapturedEntry, Option<File>)>> + Send>;
+
+/// Other systems have no inotify, so each pass walks the directory.
+#[cfg(not(target_os = "linux"))]
+#[derive(Debug)]
+enum Watch {}
+
+#[cfg(not(target_os = "linux"))]
+impl Watch {
+    fn new() -> Option<Self> {
+        None
+    }
+
+    fn add(&mut self, _directory: &File, _path: &Path) -> bool {
+        match *self {}
+    }
+
+    fn take_changes(&self) -> Option<BTreeMap<PathBuf, bool>> {
+        match *self {}
+    }
+}
 
 /// A tree that somebody has already, and the files of a directory that are known to equal it.
 #[derive(Debug)]
@@ -33,6 +72,10 @@ pub struct Baseline {
     /// The tree.
     pub tree: Tree,
     marks: HashMap<PathBuf, ChangeMark>,
+    /// The pages of the blocks that captures have read. They take a thousandth of the size of the files that change.
+    pages: HashMap<BlockHash, PageHashes>,
+    /// Clones of large files with their content in the tree. They have no names, so they go with the process.
+    clones: HashMap<PathBuf, Arc<File>>,
 }
 
 impl Baseline {
@@ -42,42 +85,87 @@ impl Baseline {
             tree.entry(&entry.path).filter(|known| known.kind == entry.kind)?;
             Some((entry.path.clone(), (*mark)?))
         });
-        Self { marks: equal.collect(), tree }
+        Self { marks: equal.collect(), tree, pages: HashMap::new(), clones: HashMap::new() }
     }
+
+    fn pages_of(&self, block: BlockHash) -> Option<&[u64]> {
+        self.pages.get(&block).map(Arc::as_ref)
+    }
+
+    /// Returns the content of a regular file.
+    fn file(&self, path: &Path) -> Option<&TreeEntryKind> {
+        self.tree
+            .entry(path)
+            .map(|entry| &entry.kind)
+            .filter(|kind| matches!(kind, TreeEntryKind::File { .. }))
+    }
+}
+
+/// Writes a frame for each block that `old` lacks: a patch where both baselines know the pages, if `may_patch`. `staged` comes
+/// from the capture of `new`.
+pub fn send_changes(
+    old: &Baseline,
+    new: &Baseline,
+    staged: &Scan,
+    may_patch: bool,
+    mut out: impl Write,
+) -> io::Result<()> {
+    block_changes(&new.tree, Some(&old.tree)).into_iter().try_for_each(|change| {
+        let data = staged.read_unchecked(change.block)?.ok_or_else(|| change.block.missing())?;
+        let before = change.old.filter(|_| may_patch).and_then(|hash| old.pages_of(hash));
+        write_change(&mut out, change, &data, before.zip(new.pages_of(change.block.hash)))
+    })
 }
 
 /// A capture in progress.
 #[derive(Debug)]
 pub struct Capture {
-    source: PathBuf,
     staging: PathBuf,
     baseline: Option<Arc<Baseline>>,
     has_reflinks: bool,
-    trusts_marks: bool,
-    /// The directory as the last pass has found it, without the hashes.
-    outline: Scan,
-    staged: HashMap<PathBuf, StagedFile>,
+    listing: Listing,
+    /// By device and inode.
+    staged: HashMap<(u64, u64), StagedFile>,
+    staged_bytes: u64,
+    open_files: Option<Vec<u64>>,
     repeated_time: Duration,
-}
-
-#[derive(Debug)]
-struct StagedFile {
-    name: PathBuf,
-    /// The copy is current as long as the file has this mark.
-    mark: Option<ChangeMark>,
 }
 
 impl Capture {
     /// Lists `source`. `staging` is an empty directory on its file system. Files that the baseline has are not copied.
     pub fn new(source: &Path, staging: &Path, baseline: Option<Arc<Baseline>>) -> io::Result<Self> {
+        let (mut count, mut linked, known) = (0, HashSet::new(), baseline.clone());
+        Self::begin(source, staging, baseline, |entry| {
+            count += 1;
+            check_count(count).map_err(naming(source, Path::new("")))?;
+            // A tree has the content under the first name of a file.
+            let is_further_name = entry.links > 1 && !linked.insert(entry.file_id());
+            Ok(known.as_ref().is_some_and(|known| {
+                known.marks.get(&entry.path).copied() == entry.mark()
+                    && (entry.links == 1 || is_further_name || known.file(&entry.path).is_some())
+            }))
+        })
+    }
+
+    /// Like [`Self::new`], for any number of files, and for a reader who takes [`Self::resting_files`] before the passes.
+    pub fn in_place(source: &Path, staging: &Path) -> io::Result<Self> {
+        Self::begin(source, staging, None, |_| Ok(true))
+    }
+
+    fn begin(
+        source: &Path,
+        staging: &Path,
+        baseline: Option<Arc<Baseline>>,
+        is_kept: impl FnMut(&CapturedEntry) -> io::Result<bool>,
+    ) -> io::Result<Self> {
         Ok(Self {
             has_reflinks: reflink(&tempfile::tempfile_in(staging)?, &tempfile::tempfile_in(staging)?).is_ok(),
-            trusts_marks: i128::from(rustix::fs::statfs(source)?.f_type) != TMPFS_MAGIC,
-            outline: outline(source)?,
-            source: source.to_owned(),
+            listing: Listing::new(source, staging.join("listing"), is_kept)?,
             staging: staging.to_owned(),
             baseline,
             staged: HashMap::new(),
+            staged_bytes: 0,
+            open_files: None,
             repeated_time: Duration::ZERO,
         })
     }
@@ -90,59 +178,74 @@ impl Capture {
     /// Whether the directory equalled the baseline when [`Self::new`] was called. It needs no pass then.
     pub fn is_unchanged(&self) -> bool {
         self.baseline.as_ref().is_some_and(|baseline| {
-            self.outdated().is_empty() && self.hashed_tree(None).is_ok_and(|tree| tree == baseline.tree)
+            let content = |entry: &CapturedEntry| baseline.file(&entry.path).cloned().ok_or_else(incomplete);
+            self.listing.stale.is_empty() && self.tree(content).is_ok_and(|tree| tree == baseline.tree)
         })
     }
 
-    /// Returns the bytes and the number of the files that a first pass adds to the disk.
+    /// Returns the bytes and the number of the files that a first pass adds to the disk, at least.
     pub fn needed_space(&self) -> (u64, u64) {
-        let outdated = self.outdated();
-        let copied = outdated.iter().filter(|_| !self.has_reflinks);
-        let sizes =
-            copied.filter_map(|at| Some(self.outline.open(*at).ok()?.metadata().ok()?.blocks() * 512));
-        (sizes.sum(), outdated.len() as u64)
+        let is_new =
+            |path: &&PathBuf| self.baseline.as_ref().is_none_or(|baseline| baseline.file(path).is_none());
+        let copied = self.listing.stale.iter().filter(|_| !self.has_reflinks).filter(is_new);
+        let found = copied
+            .filter_map(|path| fs_tree::handle::look_below(&self.listing.root, path).ok()?.metadata().ok());
+        let sizes: HashMap<u64, u64> = found.map(|found| (found.ino(), found.blocks() * 512)).collect();
+        (sizes.values().sum(), self.listing.stale.len() as u64)
     }
 
-    /// Returns how long the latest live pass took for what the last pass will do again: to list the directory, and to read the files
-    /// that are being written.
+    /// Returns the bytes that the passes have added to the disk.
+    pub fn staged_bytes(&self) -> u64 {
+        self.staged_bytes
+    }
+
+    /// Returns how long the latest live pass took for what the last pass will do again: to read the files that are being written,
+    /// and to list the directory if it cannot be watched.
     pub fn repeated_time(&self) -> Duration {
         self.repeated_time
     }
 
     /// Returns the number of files, directories and links.
     pub fn entry_count(&self) -> usize {
-        self.outline.tree.entries().len()
+        self.listing.len()
+    }
+
+    /// Tells the next pass the inodes that the writers have open or mapped. Without them it lists the whole directory again.
+    pub fn set_open_files(&mut self, inodes: Option<Vec<u64>>) {
+        self.open_files = inodes;
     }
 
     /// Does all that shortens the last pass while writers run. `admit` may refuse the bytes that a file adds to the disk.
     pub fn live_pass(&mut self, admit: &dyn Fn(u64) -> io::Result<()>) -> io::Result<()> {
-        let began_at = Instant::now();
-        self.outline = outline(&self.source)?;
-        let outdated = self.outdated();
-        self.repeated_time = began_at.elapsed();
+        let (began_at, knows_writers) = (Instant::now(), self.open_files.is_some());
+        let outdated = self.outdated(None)?;
+        self.repeated_time =
+            if knows_writers && self.listing.is_watched() { Duration::ZERO } else { began_at.elapsed() };
         let flushes_each = outdated.len() <= SINGLE_FLUSHES_MAX;
         if !flushes_each {
-            sync_file_system(&File::open(&self.source)?)?;
+            sync_file_system(&self.listing.root)?;
         }
-        for at in outdated {
-            let mark = self.mark(at);
-            let staged = self.outline.open(at).and_then(|file| {
+        for entry in outdated {
+            let staged = entry.open(&self.listing.root).and_then(|file| {
                 // A write to a mapped page changes the mark only if the page was clean. And a clone waits for dirty pages.
-                if flushes_each && (mark.is_some() || self.has_reflinks) {
+                if flushes_each && (entry.mark().is_some() || self.has_reflinks) {
                     file.sync_data()?;
                 }
                 if self.has_reflinks {
-                    clone_in_steps(&file, &self.open_staged(at)?.0, admit)?;
+                    self.staged_file(&entry).clone_in_steps(&file, admit)?;
                 }
                 let began_at = Instant::now();
-                self.stage(at, &file, mark, None, admit)?;
-                if mark.is_none() && !self.has_reflinks {
+                self.stage(&entry, &file, None, admit)?.mark = entry.mark();
+                if entry.mark().is_none() && !self.has_reflinks {
                     self.repeated_time += began_at.elapsed();
                 }
                 Ok(())
             });
             match staged {
-                Err(error) if has_changed(&error) => {}
+                // It was removed or shortened since it was listed.
+                Err(error) if is_gone(&error) || error.kind() == ErrorKind::UnexpectedEof => {
+                    self.listing.stale.insert(entry.path);
+                }
                 staged => staged?,
             }
         }
@@ -155,157 +258,202 @@ impl Capture {
         deadline: Option<Instant>,
         admit: &dyn Fn(u64) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.outline = outline(&self.source)?;
-        for at in self.outdated() {
+        check_deadline(deadline)?;
+        for entry in self.outdated(deadline)? {
             check_deadline(deadline)?;
             // Without a flush, the mark says nothing about later writes.
-            self.stage(at, &self.outline.open(at)?, None, deadline, admit)?;
+            self.stage(&entry, &entry.open(&self.listing.root)?, deadline, admit)?;
         }
         Ok(())
     }
 
     /// Returns the captured tree, and the source of all its blocks that the baseline lacks.
     pub fn into_blocks(self) -> io::Result<(Baseline, Scan)> {
-        let blocks = scan(&self.staging, ScanMode::Plain)?;
-        let marks = self.files().filter_map(|(at, path)| {
-            let mark = self.staged.get(path).map_or(self.mark(at), |staged| staged.mark)?;
-            Some((path.to_owned(), mark))
-        });
-        Ok((Baseline { tree: self.hashed_tree(Some(&blocks.tree))?, marks: marks.collect() }, blocks))
+        let old = self.baseline.as_deref();
+        let (mut marks, mut pages, mut clones) = (HashMap::new(), HashMap::new(), HashMap::new());
+        let mut files = BTreeMap::new();
+        let tree = self.tree(|entry| {
+            let Some(staged) = self.staged.get(&entry.file_id()) else {
+                clones.extend(
+                    old.and_then(|old| Some((entry.path.clone(), old.clones.get(&entry.path)?.clone()))),
+                );
+                return old
+                    .filter(|_| entry.is_kept)
+                    .and_then(|old| old.file(&entry.path))
+                    .cloned()
+                    .ok_or_else(incomplete);
+            };
+            let before = old.and_then(|old| old.tree.entry(&entry.path)).map_or(&[][..], TreeEntry::hashes);
+            let mut new_blocks = Vec::new();
+            let kind = staged.hash(|number, hash, block| {
+                new_blocks.extend(
+                    (block.known.is_none() && before.get(number) != Some(&hash)).then_some((hash, number)),
+                );
+                pages.extend(block.pages.filter(|pages| pages.len() > 1).map(|pages| (hash, pages)));
+            })?;
+            let count = entry.size.div_ceil(BLOCK_BYTES) as usize;
+            let is_worth_keeping = count >= KEPT_CLONE_BLOCKS_MIN && new_blocks.len() <= count / 4;
+            if staged.is_clone() && is_worth_keeping && clones.len() < KEPT_CLONES_MAX {
+                clones.insert(entry.path.clone(), Arc::new(File::open(&staged.path)?));
+            }
+            files.insert(
+                PathBuf::from(staged.path.file_name().unwrap_or_default()),
+                (kind.clone(), new_blocks),
+            );
+            Ok(kind)
+        })?;
+        for entry in self.listing.entries()? {
+            let entry = entry?;
+            let mark = self.staged.get(&entry.file_id()).map_or(entry.mark(), |staged| staged.mark);
+            marks.extend(mark.filter(|_| entry.size > 0).map(|mark| (entry.path, mark)));
+        }
+        if let Some(old) = old {
+            let blocks = tree.entries().iter().flat_map(TreeEntry::hashes);
+            pages.extend(blocks.filter_map(|hash| Some((*hash, old.pages.get(hash)?.clone()))));
+        }
+        let plain = |path, kind| TreeEntry { path, kind, mode: 0, stamp: None };
+        let (mut entries, mut places) =
+            (vec![plain(PathBuf::new(), TreeEntryKind::Directory)], HashMap::new());
+        for (name, (kind, blocks)) in files {
+            let place = |number| BlockPlace { entry: entries.len(), offset: number as u64 * BLOCK_BYTES };
+            places.extend(blocks.into_iter().map(|(hash, number)| (hash, place(number))));
+            entries.push(plain(name, kind));
+        }
+        let blocks = Scan::spooled(Tree::new(entries)?, look_at(&self.staging)?, places);
+        Ok((Baseline { tree, marks, pages, clones }, blocks))
     }
 
     /// Makes the new directory `dest` of a capture without a baseline. The staged files move there.
     pub fn into_directory(self, dest: &Path) -> io::Result<()> {
+        let mut copies = HashMap::new();
+        // The blocks are not hashed, since they are in place already.
+        let tree = self.tree(|entry| {
+            copies
+                .insert(entry.path.clone(), &self.staged.get(&entry.file_id()).ok_or_else(incomplete)?.path);
+            let blocks = vec![BlockHash::HOLE; entry.size.div_ceil(BLOCK_BYTES) as usize];
+            Ok(TreeEntryKind::File { size: entry.size, blocks })
+        })?;
         let mut present = Vec::new();
-        for entry in self.outline.tree.entries() {
-            match (&entry.kind, self.staged.get(&entry.path)) {
-                (TreeEntryKind::Directory, _) => fs::create_dir(dest.join(&entry.path))?,
-                (TreeEntryKind::File { size: 1.., .. }, staged) => fs::rename(
-                    self.staging.join(&staged.ok_or_else(incomplete)?.name),
-                    dest.join(&entry.path),
-                )?,
-                _ => continue,
+        for entry in tree.entries() {
+            match copies.get(&entry.path) {
+                Some(copy) => fs::rename(copy, dest.join(&entry.path))?,
+                None if entry.kind == TreeEntryKind::Directory => fs::create_dir(dest.join(&entry.path))?,
+                None => continue,
             }
             present.push(TreeEntry { stamp: None, ..entry.clone() });
         }
         let options = WriteOptions { previous: Some(&Tree::new(present)?), ..WriteOptions::default() };
-        write_tree(dest, &self.outline.tree, options, &mut BlockReader::new(io::empty())).map(drop)
+        write_tree(dest, &tree, options, &mut BlockReader::new(io::empty())).map(drop)
     }
 
-    /// Returns the files that have content, with their positions.
-    fn files(&self) -> impl Iterator<Item = (usize, &Path)> {
-        let entries = self.outline.tree.entries().iter().enumerate();
-        let files = entries.filter(|(_, entry)| matches!(entry.kind, TreeEntryKind::File { size: 1.., .. }));
-        files.map(|(at, entry)| (at, entry.path.as_path()))
-    }
-
-    fn mark(&self, at: usize) -> Option<ChangeMark> {
-        self.outline.marks[at].filter(|_| self.trusts_marks)
-    }
-
-    /// Returns the files whose content may be neither staged nor in the baseline.
-    fn outdated(&self) -> Vec<usize> {
-        let known = |path: &Path| match self.staged.get(path) {
-            Some(staged) => staged.mark,
-            None => self.baseline.as_ref()?.marks.get(path).copied(),
+    /// Returns the directories, and the files that rest, where they are. One that changes from now on is staged by the next pass.
+    pub fn resting_files(&self) -> io::Result<CapturedFiles> {
+        // A write to a mapped page changes the mark only if the page was clean.
+        sync_file_system(&self.listing.root)?;
+        let root = self.listing.root.try_clone()?;
+        let open = move |entry: CapturedEntry| match (entry.size > 0).then(|| entry.open(&root)).transpose() {
+            Err(error) if is_gone(&error) => None,
+            file => Some(file.map_err(naming(Path::new(""), &entry.path)).map(|file| (entry, file))),
         };
-        let outdated =
-            self.files().filter(|(at, path)| self.mark(*at).is_none_or(|mark| known(path) != Some(mark)));
-        outdated.map(|(at, _)| at).collect()
+        let resting = self
+            .listing
+            .entries()?
+            .skip(1)
+            .filter(|entry| !entry.as_ref().is_ok_and(CapturedEntry::needs_staging));
+        Ok(Box::new(resting.filter_map(move |entry| entry.map_or_else(|error| Some(Err(error)), &open))))
     }
 
-    fn hashed_tree(&self, staging: Option<&Tree>) -> io::Result<Tree> {
-        let mut entries = self.outline.tree.entries().to_vec();
-        for (at, path) in self.files() {
-            let hashed = match self.staged.get(path) {
-                Some(staged) => staging.and_then(|staging| staging.entry(&staged.name)),
-                None => self.baseline.as_ref().and_then(|baseline| baseline.tree.entry(path)),
+    /// Returns all captured entries. A file has content unless it is empty, or as [`Self::resting_files`] has returned it.
+    pub fn into_files(self) -> io::Result<CapturedFiles> {
+        let (entries, staged) = (self.listing.entries()?, self.staged);
+        Ok(Box::new(entries.skip(1).map(move |entry| {
+            let entry = entry?;
+            let open = || File::open(&staged.get(&entry.file_id()).ok_or_else(incomplete)?.path);
+            entry.needs_staging().then(open).transpose().map(|file| (entry, file))
+        })))
+    }
+
+    /// Returns the tree of the listing. `content` gives that of each file that has any, under its first name.
+    fn tree(&self, mut content: impl FnMut(&CapturedEntry) -> io::Result<TreeEntryKind>) -> io::Result<Tree> {
+        let (mut entries, mut extras, mut first_names) = (Vec::new(), BTreeMap::new(), HashMap::new());
+        let mut list_bytes = 0;
+        for entry in self.listing.entries()? {
+            let entry = entry?;
+            let is_linked =
+                entry.links > 1 && matches!(entry.kind, CapturedKind::File | CapturedKind::Special(_));
+            let first =
+                is_linked.then(|| first_names.entry(entry.file_id()).or_insert_with(|| entry.path.clone()));
+            let kind = match (first.filter(|first| **first != entry.path), &entry.kind) {
+                (Some(first), _) => TreeEntryKind::HardLink { target: first.clone() },
+                (_, CapturedKind::Directory) => TreeEntryKind::Directory,
+                (_, CapturedKind::Symlink(target)) => TreeEntryKind::Symlink { target: target.clone() },
+                _ if entry.size == 0 => TreeEntryKind::File { size: 0, blocks: Vec::new() },
+                _ => content(&entry)?,
             };
-            entries[at].kind = hashed.ok_or_else(incomplete)?.kind.clone();
+            let special = if let CapturedKind::Special(special) = entry.kind { Some(special) } else { None };
+            list_bytes += entry.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
+            list_bytes += entry.size.div_ceil(BLOCK_BYTES) as usize * size_of::<BlockHash>();
+            check_manifest(list_bytes)?;
+            let own = EntryExtras { special, xattrs: entry.xattrs };
+            if own != EntryExtras::default() && !matches!(kind, TreeEntryKind::HardLink { .. }) {
+                extras.insert(entry.path.clone(), own);
+            }
+            entries.push(TreeEntry { path: entry.path, kind, mode: entry.mode, stamp: Some(entry.stamp) });
         }
-        self.outline.tree.with_entries(entries)
+        Tree::new(entries)?.with_extras(extras)
     }
 
-    /// Opens the copy of a file, which counts as outdated from now on.
-    fn open_staged(&mut self, at: usize) -> io::Result<(File, &mut StagedFile)> {
-        let new = StagedFile { name: self.staged.len().to_string().into(), mark: None };
-        let staged = self.staged.entry(self.outline.tree.entries()[at].path.clone()).or_insert(new);
+    /// Refreshes the listing, and returns one name of each file whose content may be neither staged nor kept.
+    fn outdated(&mut self, deadline: Option<Instant>) -> io::Result<Vec<CapturedEntry>> {
+        let mut entries = self.listing.refresh(self.open_files.take(), deadline)?;
+        let mut seen = HashSet::new();
+        entries.retain(|entry| {
+            let is_staged = |staged: &StagedFile| {
+                staged.mark.is_some()
+                    && staged.mark == entry.mark()
+                    && staged.base_path() == self.base_path(entry)
+            };
+            let staged = self.staged.get(&entry.file_id());
+            // A copy serves all names of its file, so it has to stay current also under a name that is kept.
+            (entry.needs_staging() || entry.size > 0 && staged.is_some())
+                && !staged.is_some_and(is_staged)
+                && seen.insert(entry.file_id())
+        });
+        Ok(entries)
+    }
+
+    /// Returns the path under which the baseline may have blocks of a file. With several names it is not known yet which has them.
+    fn base_path<'a>(&self, entry: &'a CapturedEntry) -> Option<&'a PathBuf> {
+        (self.baseline.is_some() && entry.links == 1).then_some(&entry.path)
+    }
+
+    /// Returns the copy of a file, which counts as outdated from now on.
+    fn staged_file(&mut self, entry: &CapturedEntry) -> &mut StagedFile {
+        let (base, count) = (self.base_path(entry), self.staged.len());
+        let new = |path| StagedFile::new(path, self.baseline.clone().zip(base.cloned()));
+        let staged = match self.staged.entry(entry.file_id()) {
+            Entry::Vacant(vacant) => vacant.insert(new(self.staging.join(count.to_string()))),
+            Entry::Occupied(known) => known.into_mut(),
+        };
+        if staged.base_path() != base {
+            *staged = new(staged.path.clone());
+        }
         staged.mark = None;
-        let copy = File::options()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(self.staging.join(&staged.name))?;
-        Ok((copy, staged))
+        staged
     }
 
     fn stage(
         &mut self,
-        at: usize,
+        entry: &CapturedEntry,
         file: &File,
-        mark: Option<ChangeMark>,
         deadline: Option<Instant>,
-        admit: &dyn Fn(u64) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let has_reflinks = self.has_reflinks;
-        let (copy, staged) = self.open_staged(at)?;
-        let found = file.metadata()?;
-        // A clone does not shorten its target.
-        if !has_reflinks || copy.set_len(found.len()).and_then(|()| reflink(&copy, file)).is_err() {
-            admit(found.blocks().saturating_sub(copy.metadata()?.blocks()) * 512)?;
-            copy_differences(file, &copy, found.len(), deadline)?;
+        admit: Admit<'_>,
+    ) -> io::Result<&mut StagedFile> {
+        if !(self.has_reflinks && self.staged_file(entry).try_clone(file)?) {
+            self.staged_bytes += self.staged_file(entry).copy(file, deadline, admit)?;
         }
-        staged.mark = mark;
-        Ok(())
+        Ok(self.staged_file(entry))
     }
-}
-
-/// Prepares the clone of a whole file. That blocks its writers for each extent that is not shared yet, and a database has many.
-fn clone_in_steps(file: &File, mut copy: &File, admit: &dyn Fn(u64) -> io::Result<()>) -> io::Result<()> {
-    for _ in 0..file.metadata()?.len() / CLONE_STEP_BYTES {
-        // Between files this is `copy_file_range`, which copies what it cannot clone.
-        admit(0)?;
-        io::copy(&mut file.take(CLONE_STEP_BYTES), &mut copy)?;
-    }
-    Ok(())
-}
-
-/// Makes `copy` equal to `file`. Only pages that differ are written, so holes stay, and a second call hardly waits for the disk.
-fn copy_differences(file: &File, copy: &File, length: u64, deadline: Option<Instant>) -> io::Result<()> {
-    let old_length = copy.metadata()?.len();
-    copy.set_len(length)?;
-    let next_data = |file: &File, offset| match rustix::fs::seek(file, SeekFrom::Data(offset)) {
-        Err(Errno::NXIO) => length,
-        found => found.unwrap_or(offset),
-    };
-    let mut new = vec![0; length.min(CHUNK_BYTES as u64) as usize];
-    let mut old = new.clone();
-    let mut offset = 0;
-    while offset < length {
-        check_deadline(deadline)?;
-        let bytes = (length - offset).min(CHUNK_BYTES as u64) as usize;
-        file.read_exact_at(&mut new[..bytes], offset)?;
-        match offset < old_length {
-            true => copy.read_exact_at(&mut old[..bytes], offset)?,
-            false => old = vec![0; bytes],
-        }
-        let pages = new[..bytes].chunks(PAGE_BYTES).zip(old[..bytes].chunks(PAGE_BYTES));
-        let differs: Vec<bool> = pages.map(|(new, old)| new != old).collect();
-        let mut start = 0;
-        for pages in differs.chunk_by(bool::eq) {
-            let end = bytes.min(start + pages.len() * PAGE_BYTES);
-            if pages[0] {
-                copy.write_all_at(&new[start..end], offset + start as u64)?;
-            }
-            start = end;
-        }
-        offset += bytes as u64;
-        if new.ends_with(&[0; PAGE_BYTES]) {
-            offset = next_data(file, offset).min(next_data(copy, offset));
-        }
-    }
-    Ok(())
 }
 
 fn check_deadline(deadline: Option<Instant>) -> io::Result<()> {
@@ -313,11 +461,6 @@ fn check_deadline(deadline: Option<Instant>) -> io::Result<()> {
         true => Err(ErrorKind::TimedOut.into()),
         false => Ok(()),
     }
-}
-
-/// Whether a file was removed or shortened since it was listed.
-fn has_changed(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::UnexpectedEof)
 }
 
 fn incomplete() -> io::Error {

@@ -101,6 +101,6 @@ impl<R: Read> BlockSource for BlockReader<R> {
     }
 }
 
-fn cut_short() -> io::Error {
+pub(crate) fn cut_short() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "the transfer was cut short")
 }

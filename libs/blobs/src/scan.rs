@@ -64,13 +64,13 @@ pub(crate) struct BlockPlace {
 /// The inode of a file and the time of its last change, which no program can set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ChangeMark {
-    inode: u64,
-    ctime: (i64, i64),
-    size: u64,
+    pub(crate) inode: u64,
+    pub(crate) ctime: (i64, i64),
+    pub(crate) size: u64,
 }
 
 impl Scan {
-    /// Returns a scan whose blocks are all in one file.
+    /// Returns a scan whose blocks are at these places: in the files below `spool`, or in that one file.
     pub(crate) fn spooled(tree: Tree, spool: File, places: HashMap<BlockHash, BlockPlace>) -> Self {
         let ignored = IgnoredFiles::default();
         Self { tree, skipped: Vec::new(), ignored, root: spool, places, marks: Vec::new() }
@@ -89,44 +89,49 @@ impl Scan {
         }
         open_regular(&handle, OFlags::RDONLY)
     }
-}
 
-impl BlockSource for &Scan {
-    fn read_block(&mut self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
+    /// Returns what is at the place of a block now, without checking it.
+    pub(crate) fn read_unchecked(&self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
         let Some(place) = self.places.get(&block.hash) else { return Ok(None) };
         let mut data = vec![0; block.bytes as usize];
         match self.open(place.entry).and_then(|file| file.read_exact_at(&mut data, place.offset)) {
-            Ok(()) => Ok(block.matches(&data).then_some(data)),
+            Ok(()) => Ok(Some(data)),
             Err(error) if is_gone(&error) || error.kind() == ErrorKind::UnexpectedEof => Ok(None),
             Err(error) => Err(error),
         }
     }
 }
 
+impl BlockSource for &Scan {
+    fn read_block(&mut self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.read_unchecked(block)?.filter(|data| block.matches(data)))
+    }
+}
+
 /// Reads a directory or a file. Follows no link below `path`, and leaves out files that vanish meanwhile.
 pub fn scan(path: &Path, mode: ScanMode) -> io::Result<Scan> {
-    scan_with(path, mode, true)
+    scan_with(path, mode, false)
 }
 
-/// An exact scan that neither flushes nor reads content: all blocks are holes.
-pub(crate) fn outline(path: &Path) -> io::Result<Scan> {
-    scan_with(path, ScanMode::Exact { previous: None }, false)
+/// An exact scan of a copy that nothing writes to. A block that the disk cannot read differs from every other, so it is written again.
+pub fn scan_copy(path: &Path) -> io::Result<Scan> {
+    scan_with(path, ScanMode::Exact { previous: None }, true)
 }
 
-fn scan_with(path: &Path, mode: ScanMode, reads_content: bool) -> io::Result<Scan> {
+fn scan_with(path: &Path, mode: ScanMode, allows_damage: bool) -> io::Result<Scan> {
     let top = Path::new("");
     let absolute = path.canonicalize().map_err(naming(path, top))?;
     let root = look_at(&absolute).map_err(naming(path, top))?;
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    if reads_content && matches!(mode, ScanMode::Exact { .. }) && root.metadata()?.is_dir() {
+    let settled_before = settled_before();
+    if matches!(mode, ScanMode::Exact { .. }) && root.metadata()?.is_dir() {
         // A write to a mapped page changes the file's time only if the page was clean.
         sync_file_system(&root).map_err(naming(path, top))?;
     }
     let mut scanner = DirectoryScanner {
         root: &absolute,
         mode,
-        reads_content,
-        settled_before: now.as_secs() as i64 - SETTLE_SECONDS,
+        allows_damage,
+        settled_before,
         project: matches!(mode, ScanMode::WithoutIgnored).then(|| ProjectFilter::new(&absolute)),
         entries: Vec::new(),
         extras: BTreeMap::new(),
@@ -160,7 +165,7 @@ fn scan_with(path: &Path, mode: ScanMode, reads_content: bool) -> io::Result<Sca
 struct DirectoryScanner<'a> {
     root: &'a Path,
     mode: ScanMode<'a>,
-    reads_content: bool,
+    allows_damage: bool,
     settled_before: i64,
     project: Option<ProjectFilter>,
     entries: Vec<TreeEntry>,
@@ -185,12 +190,7 @@ impl DirectoryScanner<'_> {
             self.skipped.push(path.to_owned());
             return Ok(());
         };
-        let stamp = matches!(self.mode, ScanMode::Exact { .. }).then(|| FileStamp {
-            uid: found.uid(),
-            gid: found.gid(),
-            mtime: found.mtime(),
-            mtime_nanos: found.mtime_nsec() as u32,
-        });
+        let stamp = matches!(self.mode, ScanMode::Exact { .. }).then(|| FileStamp::of(&found));
         if stamp.is_some() && !matches!(kind, TreeEntryKind::HardLink { .. }) {
             self.add_extras(handle, &found, path).map_err(&named)?;
         }
@@ -240,10 +240,6 @@ impl DirectoryScanner<'_> {
         check_manifest(self.list_bytes)?;
         match self.unchanged(found, path) {
             Some(kind) => Ok(Some(kind)),
-            None if !self.reads_content => {
-                let blocks = vec![BlockHash::HOLE; found.len().div_ceil(BLOCK_BYTES) as usize];
-                Ok(Some(TreeEntryKind::File { size: found.len(), blocks }))
-            }
             None => self.hash_file(open_regular(handle, OFlags::RDONLY)?, found.len()).map(Some),
         }
     }
@@ -263,10 +259,7 @@ impl DirectoryScanner<'_> {
         while size < length {
             let wanted = (length - size).min(BLOCK_BYTES);
             if length > BLOCK_BYTES && next_data <= size {
-                next_data = match rustix::fs::seek(&file, rustix::fs::SeekFrom::Data(size)) {
-                    Err(Errno::NXIO) => length,
-                    found => found.unwrap_or(size),
-                };
+                next_data = find_data(&file, size);
             }
             if next_data >= size + wanted {
                 blocks.push(BlockHash::HOLE);
@@ -275,7 +268,14 @@ impl DirectoryScanner<'_> {
             }
             self.buffer.clear();
             file.seek(io::SeekFrom::Start(size))?;
-            let read = (&file).take(wanted).read_to_end(&mut self.buffer)? as u64;
+            let read = match (&file).take(wanted).read_to_end(&mut self.buffer) {
+                Err(error) if self.allows_damage && Errno::from_io_error(&error) == Some(Errno::IO) => {
+                    blocks.push(BlockHash::UNKNOWN);
+                    size += wanted;
+                    continue;
+                }
+                read => read? as u64,
+            };
             blocks.extend((read > 0).then(|| BlockHash::of(&self.buffer)));
             size += read;
             if read < wanted {
@@ -284,6 +284,20 @@ impl DirectoryScanner<'_> {
         }
         Ok(TreeEntryKind::File { size, blocks })
     }
+}
+
+/// Returns where the first data at or after `offset` is; `u64::MAX` if only holes follow.
+pub(crate) fn find_data(file: &File, offset: u64) -> u64 {
+    match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
+        Err(Errno::NXIO) => u64::MAX,
+        found => found.unwrap_or(offset),
+    }
+}
+
+/// Returns the second before which a file must have changed for its mark to count.
+pub(crate) fn settled_before() -> i64 {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs() as i64
+        - SETTLE_SECONDS
 }
 
 fn mark_of(found: &Metadata) -> ChangeMark {

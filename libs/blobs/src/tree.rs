@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsStr;
+use std::fs::Metadata;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use base::ids::TreeId;
@@ -93,7 +95,26 @@ pub struct FileStamp {
     pub mtime_nanos: u32,
 }
 
+impl FileStamp {
+    pub(crate) fn of(found: &Metadata) -> Self {
+        Self {
+            uid: found.uid(),
+            gid: found.gid(),
+            mtime: found.mtime(),
+            mtime_nanos: found.mtime_nsec() as u32,
+        }
+    }
+}
+
 impl TreeEntry {
+    /// Returns the hashes of a file's blocks.
+    pub(crate) fn hashes(&self) -> &[BlockHash] {
+        match &self.kind {
+            TreeEntryKind::File { blocks, .. } => blocks,
+            _ => &[],
+        }
+    }
+
     /// Returns the blocks of a file in order, holes included.
     pub fn blocks(&self) -> impl Iterator<Item = BlockRef> {
         let (size, blocks) = match &self.kind {
@@ -305,18 +326,18 @@ pub(crate) fn check_manifest(bytes: usize) -> io::Result<()> {
 }
 
 /// Paths as bytes, since they need not be UTF-8.
-mod path_bytes {
+pub(crate) mod path_bytes {
     use std::ffi::OsStr;
     use std::os::unix::ffi::OsStrExt;
     use std::path::{Path, PathBuf};
 
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(path.as_os_str().as_bytes())
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PathBuf, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PathBuf, D::Error> {
         <&[u8]>::deserialize(deserializer).map(|bytes| OsStr::from_bytes(bytes).into())
     }
 }

@@ -52,9 +52,33 @@ pub struct WrittenTree {
 
 /// Returns the blocks that [`write_tree`] asks its source for, in that order.
 pub fn needed_blocks(tree: &Tree, previous: Option<&Tree>) -> Vec<BlockRef> {
-    let changed =
-        tree.entries().iter().flat_map(|entry| changed_blocks(entry, same_kind(previous, tree, entry)));
-    changed.map(|(_, block)| block).filter(|block| block.hash != BlockHash::HOLE).collect()
+    block_changes(tree, previous).map(|change| change.block).collect()
+}
+
+/// A block that has to be written.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BlockChange {
+    /// The position of its file in the tree, and its own in the file.
+    pub(crate) entry: usize,
+    pub(crate) number: usize,
+    pub(crate) block: BlockRef,
+    /// The block that is there so far.
+    pub(crate) old: Option<BlockHash>,
+}
+
+/// Like [`needed_blocks`], with their places.
+pub(crate) fn block_changes(tree: &Tree, previous: Option<&Tree>) -> impl Iterator<Item = BlockChange> {
+    tree.entries().iter().enumerate().flat_map(move |(at, entry)| {
+        let old = same_kind(previous, tree, entry);
+        let changed =
+            changed_blocks(entry, old).into_iter().filter(|(_, block)| block.hash != BlockHash::HOLE);
+        changed.map(move |(number, block)| BlockChange {
+            entry: at,
+            number,
+            block,
+            old: old.and_then(|old| old.hashes().get(number).copied()),
+        })
+    })
 }
 
 /// Returns the entry of `other` that has the path and the kind of an entry of `tree`.
@@ -93,8 +117,8 @@ pub fn write_tree(
         }
     }
     let (mut written, mut directories) = (tree.entries().to_vec(), Vec::new());
-    for (entry, written) in tree.entries().iter().zip(&mut written) {
-        let is_new_directory = writer.write(written, source).map_err(naming(dest, &entry.path))?;
+    for (at, (entry, written)) in tree.entries().iter().zip(&mut written).enumerate() {
+        let is_new_directory = writer.write(at, written, source).map_err(naming(dest, &entry.path))?;
         let is_ours = is_new_directory || entry.stamp.is_some() || options.previous.is_some();
         directories.extend((entry.kind == TreeEntryKind::Directory && is_ours).then_some(entry));
     }
@@ -148,7 +172,7 @@ impl<'a> TreeWriter<'a> {
     }
 
     /// Writes an entry, and marks the blocks in it that were left out. Returns whether it has created a directory.
-    fn write(&mut self, entry: &mut TreeEntry, source: &mut impl BlockSource) -> io::Result<bool> {
+    fn write(&mut self, at: usize, entry: &mut TreeEntry, source: &mut impl BlockSource) -> io::Result<bool> {
         let (options, old) = (self.options, same_kind(self.options.previous, self.tree, entry));
         let extras = self.tree.extras_of(entry);
         let had_extras = options.previous.is_some_and(|previous| previous.extras_of(entry) == extras);
@@ -181,7 +205,9 @@ impl<'a> TreeWriter<'a> {
         if let TreeEntryKind::File { size, blocks } = &mut entry.kind {
             file.set_len(*size)?;
             for (number, block) in changed {
-                if write_block(&file, number as u64 * BLOCK_BYTES, block, source)? {
+                if source.write_pages(at, number, &file)?
+                    || write_block(&file, number as u64 * BLOCK_BYTES, block, source)?
+                {
                     continue;
                 }
                 if !options.allow_missing {

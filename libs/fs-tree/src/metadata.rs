@@ -50,15 +50,22 @@ impl SpecialFile {
         }
     }
 
+    /// Refuses a device that would give tasks access to the machine.
+    pub fn check_harmless(self) -> io::Result<()> {
+        match self {
+            Self::Pipe => Ok(()),
+            Self::Character(major, minor) if HARMLESS_DEVICES.contains(&(major, minor)) => Ok(()),
+            _ => Err(invalid("this device would give tasks access to the machine: leave it out")),
+        }
+    }
+
     /// Creates it, unless it is a dangerous device.
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
     pub fn create(self, directory: &File, name: &OsStr) -> io::Result<()> {
+        self.check_harmless()?;
         let (kind, device) = match self {
-            Self::Pipe => (FileType::Fifo, 0),
-            Self::Character(major, minor) if HARMLESS_DEVICES.contains(&(major, minor)) => {
-                (FileType::CharacterDevice, rustix::fs::makedev(major, minor))
-            }
-            _ => return Err(invalid("this device would give tasks access to the machine: leave it out")),
+            Self::Character(major, minor) => (FileType::CharacterDevice, rustix::fs::makedev(major, minor)),
+            _ => (FileType::Fifo, 0),
         };
         cfg_select! {
             target_os = "linux" => Ok(rustix::fs::mknodat(directory, name, kind, 0o600.into(), device)?),

@@ -22,9 +22,9 @@ pub struct MirrorRequest {
     pub pause_millis_max: u64,
     /// As in [`VolumeCall`](crate::VolumeCall).
     pub stopped: Option<InstanceId>,
-    /// Whether the target reads a compressed snapshot. Since protocol 11.
+    /// Whether the target takes compressed pages instead of whole blocks. Since protocol 11.
     #[serde(default)]
-    pub may_compress: bool,
+    pub is_compact: bool,
 }
 
 /// A snapshot that is on the disk of its mirror.

@@ -45,6 +45,15 @@ pub enum VolumeAction {
     },
     /// Works on a shared volume while tasks use it. Since protocol 10.
     Sync(SyncStep),
+    /// Like `ReadBlocks`, as one zstd frame. Since protocol 11.
+    ReadCompressed,
+    /// Like `WriteBlocks`, for that frame. Since protocol 11.
+    WriteCompressed {
+        /// As in `Compare`.
+        pass: u64,
+        /// As in `WriteBlocks`.
+        is_last: bool,
+    },
 }
 
 /// The steps in which a client brings its edits into a shared volume.

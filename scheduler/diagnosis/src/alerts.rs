@@ -99,7 +99,7 @@ fn recovery(state: &State, machine: &Problem, now: Timestamp) -> Option<String> 
         .filter(|claim| is_absence(machine) && claim.agent.to_string() == machine.agent);
     let mut covered = BTreeSet::new();
     let steps = claims.filter_map(|claim| {
-        let (key, set) = (claim.key(), state.mirror_set(claim));
+        let (key, set) = (claim.key(), state.volume(claim));
         let name = key.owner_id();
         let volume = claim.shared_id().map_or_else(|| short_task(&claim.task), |id| id.to_string());
         let backup = state

@@ -6,7 +6,7 @@
 //! agents and masters. [`certificates`] are those of masters and agents, and [`route_certificates`] those that ingresses serve.
 //! [`table_feed`] keeps the routing and network tables of agents up to date.
 //! [`tree_store`] passes uploaded files to agents, and keeps their copies. [`notifications`] tells people of problems.
-//! [`volume_transfers`] backs up, restores and moves persistent volumes.
+//! [`volumes`] moves, mirrors, backs up and restores persistent volumes.
 
 pub mod agent_sessions;
 pub mod backup;
@@ -20,8 +20,12 @@ pub mod recovery;
 pub mod replication;
 pub mod route_certificates;
 pub mod rpc;
-pub mod scheduled_backups;
 pub mod table_feed;
 pub mod transport;
 pub mod tree_store;
-pub mod volume_transfers;
+pub mod volumes;
+
+#[doc(hidden)]
+pub use volumes as volume_transfers;
+#[doc(hidden)]
+pub use volumes::backups as scheduled_backups;

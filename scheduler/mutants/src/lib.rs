@@ -89,6 +89,30 @@ pub enum Mutant {
     ShortLease,
     /// Snapshots go on to the same mirror after a restore has replaced the data.
     OverwriteMirror,
+    /// A dead disk causes no failover while its agent answers.
+    IgnoreDeadDisk,
+    /// A leader that has just started fails over from a machine that is still booting.
+    HastyFailover,
+    /// No message says that a volume has failed over.
+    SilentFailover,
+    /// No snapshot follows an orderly stop.
+    SkipLastSnapshot,
+    /// The mirror's machine pulls images only for an automatic failover.
+    PullOnlyForFailover,
+    /// A restore switches its volumes one by one.
+    SwitchApart,
+    /// The advice is the mirror, although a backup is newer.
+    PreferMirror,
+    /// A wipe deletes the mirror of a volume that has lost its data.
+    WipeLastCopy,
+    /// A restore takes the backups of another cluster that has the same names.
+    TakeOthersBackups,
+    /// A rollback ends the mirror that its release had added.
+    RollBackMirror,
+    /// A new volume does not get the mirror that was set for its group.
+    ForgetGroupMirror,
+    /// The reconciler of volumes does not notice changes of apps.
+    MissAppChanges,
     /// A task gets devices that another one has.
     SharedDevice,
     /// An instance of an app gets a number that another one has.

@@ -82,6 +82,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         root_changes,
         root_changes_bytes: _,
         apply_sets,
+        mirror_defaults,
         tasks,
         agents,
         jobs,
@@ -123,6 +124,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         && apps.ptr_eq(&state.apps)
         && groups.ptr_eq(&state.groups)
         && apply_sets.ptr_eq(&state.apply_sets)
+        && mirror_defaults.ptr_eq(&state.mirror_defaults)
         && tasks.ptr_eq(&state.tasks)
         && agents.ptr_eq(&state.agents)
         && jobs.ptr_eq(&state.jobs)

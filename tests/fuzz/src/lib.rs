@@ -15,6 +15,7 @@ mod groups;
 mod log_batches;
 mod memory;
 mod messages;
+mod pages;
 mod raft_messages;
 mod rest;
 mod route_rules;
@@ -57,6 +58,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "raft", run: raft_messages::messages, examples: raft_messages::examples },
     FuzzTarget { name: "archive", run: archive::unpack, examples: archive::examples },
     FuzzTarget { name: "volume", run: archive::restore, examples: archive::volume_examples },
+    FuzzTarget { name: "pages", run: pages::receive, examples: pages::examples },
     FuzzTarget { name: "log-batch", run: log_batches::decode, examples: log_batches::examples },
     FuzzTarget { name: "log", run: stored::log, examples: stored::log_examples },
     FuzzTarget { name: "snapshot", run: stored::snapshot, examples: stored::snapshot_examples },

@@ -27,6 +27,7 @@ pub use host::daemon::{
 };
 pub use host::engine_relay::{EngineRelay, RelayMode};
 pub use host::last_release::last_release;
+pub use host::loop_disk::LoopDisk;
 pub use host::net_namespace::NetNamespace;
 pub use host::small_disk::SmallDisk;
 pub use host::virtual_machine::{MachineOptions, VirtualMachine};

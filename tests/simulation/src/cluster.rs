@@ -64,6 +64,11 @@ impl SimPlan {
             faulty_millis: rng.u64(20_000..60_000),
         }
     }
+
+    /// Returns a plan without clients. The workloads say when the faults end.
+    pub(crate) fn for_workloads(seed: u64) -> Self {
+        Self { masters: 3, agents: 3 + seed as usize % 2, clients: 0, tenants: 0, faulty_millis: Millis::MAX }
+    }
 }
 
 /// A simulated cluster.
@@ -95,7 +100,21 @@ pub struct SimCluster {
 impl SimCluster {
     /// Returns the cluster that the seed describes, with its first events scheduled.
     pub fn new(seed: u64, keep_trace: bool) -> Self {
-        let plan = SimPlan::of(seed);
+        Self::with_plan(seed, SimPlan::of(seed), EventBus::new(seed, keep_trace))
+    }
+
+    /// Replaces the cluster by a new one. The trace and the counts go on.
+    pub(crate) fn begin_anew(&mut self, plan: SimPlan) {
+        let mut bus = EventBus::new(self.seed, false);
+        std::mem::swap(&mut bus.trace, &mut self.bus.trace);
+        std::mem::swap(&mut bus.stats, &mut self.bus.stats);
+        *self = Self::with_plan(self.seed, plan, bus);
+    }
+
+    fn with_plan(seed: u64, plan: SimPlan, mut bus: EventBus) -> Self {
+        let first_version = |seed, id| {
+            if plan.clients > 0 { first_version(seed, id) } else { state::MasterInfo::own_version() }
+        };
         let voters: Vec<u64> = (1..=plan.masters).collect();
         let versions = voters.iter().map(|id| (*id, first_version(seed, *id))).collect();
         let master = |id: &u64| {
@@ -103,7 +122,6 @@ impl SimCluster {
             master.version = first_version(seed, *id);
             (*id, master)
         };
-        let mut bus = EventBus::new(seed, keep_trace);
         let client = |number| SimClient::new(number, voters.clone(), &mut bus.rng);
         let all_clients = 0..plan.clients + plan.tenants;
         let mut clients: Vec<SimClient> = all_clients.clone().map(client).collect();
@@ -126,18 +144,24 @@ impl SimCluster {
         voters.iter().for_each(|id| cluster.bus.after(0, SimEvent::StartMaster(*id)));
         (0..plan.agents).for_each(|number| cluster.bus.after(10, SimEvent::BootAgent(number)));
         all_clients.for_each(|number| cluster.bus.after(2_500, SimEvent::ClientAct(number)));
-        cluster.bus.after(4_000, SimEvent::Nemesis);
+        if plan.clients > 0 {
+            cluster.bus.after(4_000, SimEvent::Nemesis);
+        }
         cluster.bus.after(1_000, SimEvent::CheckAll);
         cluster
     }
 
     /// Runs until an invariant fails or the cluster has converged.
     pub fn run(&mut self) {
-        while self.bus.checks.failure().is_none() && self.converged_checks < CONVERGED_CHECKS {
+        while !self.has_ended() {
             self.step();
         }
-        self.bus.stats.virtual_millis = self.bus.now;
+        self.bus.stats.virtual_millis += self.bus.now;
         self.bus.stats.events = self.bus.trace.event_count();
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.bus.checks.failure().is_some() || self.converged_checks >= CONVERGED_CHECKS
     }
 
     /// Handles the next event.
@@ -173,6 +197,8 @@ impl SimCluster {
             SimEvent::Heartbeat { agent, conn } => self.machines[agent].heartbeat(conn, bus),
             SimEvent::StartAgent { agent, boot } => self.start_agent(agent, boot),
             SimEvent::BootAgent(agent) => self.machines[agent].boot(bus),
+            // Workloads expect their apps as they have left them.
+            SimEvent::ShrinkAgent(_) | SimEvent::ScaleToZero { .. } if self.clients.is_empty() => {}
             SimEvent::ShrinkAgent(agent) => self.shrink_agent(&agent),
             SimEvent::ConnectArrived { agent, start, attempt } => self.dial(agent, start, attempt),
             SimEvent::Connected { agent, start, conn, attempt } => {
@@ -391,7 +417,7 @@ impl SimCluster {
         }
         self.bus.checks.check_writers(now, self.machines.iter().flat_map(AgentMachine::containers));
         // In a full cluster, an instance that has gone back to an earlier copy may wait for room for ever.
-        if self.plan.tenants == 0 && self.seed.is_multiple_of(2) {
+        if self.plan.clients > 0 && self.plan.tenants == 0 && self.seed.is_multiple_of(2) {
             self.transfer_volumes();
         }
         let Some(since) = self.faults_ended_at.map(|at| at.max(self.cleared_at)) else {
@@ -420,7 +446,8 @@ impl SimCluster {
         match convergence::unmet_condition(self) {
             None => {
                 if self.converged_checks == 0 {
-                    self.bus.stats.converged_millis_max = now - since;
+                    self.bus.stats.converged_millis_max =
+                        self.bus.stats.converged_millis_max.max(now.saturating_sub(since));
                 }
                 self.converged_checks += 1;
                 for (id, applied) in self.applied() {

@@ -7,9 +7,10 @@
 //! every step `checks` verifies the invariants. `cluster` routes events to `master`, `agent` and `client`;
 //! `event_bus` holds what they share. The simulator never makes a decision of the product: it calls the same
 //! pure functions in the same order as the product's async code.
+//!
+//! Each seed runs the cluster twice: with clients that stress the scheduler, and with `workloads` that own data.
 
 pub mod agent;
-mod alert_histories;
 mod backup_histories;
 mod batch_histories;
 mod checkpoint_histories;
@@ -19,14 +20,11 @@ pub mod cluster;
 pub mod event_bus;
 pub mod master;
 pub mod membership_faults;
-mod mirror_histories;
 pub mod mutants;
 pub mod nemesis;
 pub mod network;
 pub mod queue;
-mod release_histories;
 mod requeue_histories;
-mod scaling_histories;
 pub mod stats;
 mod store_histories;
 mod table_histories;
@@ -36,11 +34,12 @@ pub mod trace;
 mod usage_histories;
 mod volume_histories;
 mod volume_moves;
+mod workloads;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use checks::InvariantFailure;
-use cluster::SimCluster;
+use cluster::{SimCluster, SimPlan};
 pub use stats::SimStats;
 
 /// The result of a run.
@@ -70,47 +69,18 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
     if mutant == Some(mutants::SimMutant::LyingDisks) {
         cluster.masters.values().for_each(|master| master.disk.lose_syncs(true));
     }
+    // A mutant has to be found by the checks that are meant for it.
+    let needs_workloads = mutant.map(mutants::needs_workloads);
     let result = catch_unwind(AssertUnwindSafe(|| {
-        if let Err(text) = batch_histories::run(seed) {
-            return cluster.bus.checks.fail(0, "I66", text);
+        if needs_workloads != Some(true) {
+            match run_histories(seed) {
+                Ok(()) => cluster.run(),
+                Err((invariant, text)) => cluster.bus.checks.fail(0, invariant, text),
+            }
         }
-        if let Err(text) = scaling_histories::run(seed) {
-            return cluster.bus.checks.fail(0, "I54", text);
-        }
-
-        if let Err(text) = backup_histories::run(seed) {
-            return cluster.bus.checks.fail(0, "I58", text);
-        }
-        if let Err(loss) = volume_histories::run(seed) {
-            return cluster.bus.checks.fail(0, "I42", loss);
-        }
-        if let Err((invariant, text)) = table_histories::run(seed) {
-            return cluster.bus.checks.fail(0, invariant, text);
-        }
-        if let Err((invariant, text)) = release_histories::run(seed) {
-            return cluster.bus.checks.fail(0, invariant, text);
-        }
-        if let Err(text) = checkpoint_histories::run(seed) {
-            return cluster.bus.checks.fail(0, "I63", text);
-        }
-        if let Err(text) = store_histories::run(seed) {
-            return cluster.bus.checks.fail(0, "I53", text);
-        }
-        if let Err(text) = requeue_histories::run(seed) {
-            return cluster.bus.checks.fail(0, "I65", text);
-        }
-        if let Err(text) = usage_histories::run(seed) {
-            return cluster.bus.checks.fail(0, "I64", text);
-        }
-        if let Err(text) = alert_histories::run(seed) {
-            return cluster.bus.checks.fail(0, "I59", text);
-        }
-        cluster.run();
-        // It runs the control loop too, and must not hide whether the cluster's checks find the mutants of that.
-        if cluster.bus.checks.failure().is_none()
-            && let Err((invariant, text)) = mirror_histories::run(seed)
-        {
-            cluster.bus.checks.fail(0, invariant, text);
+        if needs_workloads != Some(false) && cluster.bus.checks.failure().is_none() {
+            cluster.begin_anew(SimPlan::for_workloads(seed));
+            workloads::run(&mut cluster);
         }
     }));
     if let Err(panic) = result {
@@ -120,6 +90,19 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
     let failure = cluster.bus.checks.failure().cloned();
     let bus = cluster.bus;
     RunReport { seed, hash: bus.trace.hash(), stats: bus.stats, failure, lines: bus.trace.into_lines() }
+}
+
+/// Runs what one state can show and a Raft cluster cannot: years of time, or a return to an earlier state.
+fn run_histories(seed: u64) -> Result<(), (&'static str, String)> {
+    let of = |invariant| move |text| (invariant, text);
+    batch_histories::run(seed).map_err(of("I66"))?;
+    backup_histories::run(seed).map_err(of("I58"))?;
+    volume_histories::run(seed).map_err(of("I42"))?;
+    table_histories::run(seed)?;
+    checkpoint_histories::run(seed).map_err(of("I63"))?;
+    store_histories::run(seed).map_err(of("I53"))?;
+    requeue_histories::run(seed).map_err(of("I65"))?;
+    usage_histories::run(seed).map_err(of("I64"))
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {

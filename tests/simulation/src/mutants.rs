@@ -58,9 +58,21 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::MixInstants), 10),
     (SimMutant::Master(MasterMutant::RehearseLive), 5),
     (SimMutant::Master(MasterMutant::ExpireLastCopy), 30),
-    (SimMutant::Master(MasterMutant::ForgetStrayWriter), 30),
-    (SimMutant::Master(MasterMutant::ShortLease), 10),
-    (SimMutant::Master(MasterMutant::OverwriteMirror), 10),
+    (SimMutant::Master(MasterMutant::ForgetStrayWriter), 60),
+    (SimMutant::Master(MasterMutant::ShortLease), 20),
+    (SimMutant::Master(MasterMutant::OverwriteMirror), 20),
+    (SimMutant::Master(MasterMutant::IgnoreDeadDisk), 20),
+    (SimMutant::Master(MasterMutant::HastyFailover), 20),
+    (SimMutant::Master(MasterMutant::SilentFailover), 20),
+    (SimMutant::Master(MasterMutant::SkipLastSnapshot), 20),
+    (SimMutant::Master(MasterMutant::PullOnlyForFailover), 20),
+    (SimMutant::Master(MasterMutant::SwitchApart), 20),
+    (SimMutant::Master(MasterMutant::PreferMirror), 20),
+    (SimMutant::Master(MasterMutant::WipeLastCopy), 20),
+    (SimMutant::Master(MasterMutant::TakeOthersBackups), 20),
+    (SimMutant::Master(MasterMutant::RollBackMirror), 20),
+    (SimMutant::Master(MasterMutant::ForgetGroupMirror), 20),
+    (SimMutant::Master(MasterMutant::MissAppChanges), 20),
     (SimMutant::Master(MasterMutant::SharedDevice), 30),
     (SimMutant::Master(MasterMutant::SharedIndex), 30),
     (SimMutant::Master(MasterMutant::SecondOnAgent), 300),
@@ -70,7 +82,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::ForgetWaiting), 120),
     (SimMutant::Master(MasterMutant::NeverEvictInQuota), 300),
     (SimMutant::Master(MasterMutant::KeepFutureDelays), 300),
-    (SimMutant::Master(MasterMutant::StaleScaling), 10),
+    (SimMutant::Master(MasterMutant::StaleScaling), 20),
     (SimMutant::Master(MasterMutant::AddressTwice), 10),
     (SimMutant::Master(MasterMutant::KillListed), 30),
     (SimMutant::Master(MasterMutant::SkipDifference), 5),
@@ -78,11 +90,11 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::StaleMaintenance), 30),
     (SimMutant::Master(MasterMutant::SharedApiHost), 30),
     (SimMutant::Master(MasterMutant::ForgetTraefik), 30),
-    (SimMutant::Master(MasterMutant::PartialRelease), 5),
-    (SimMutant::Master(MasterMutant::ExpireExisting), 5),
-    (SimMutant::Master(MasterMutant::IgnoreRenewal), 5),
-    (SimMutant::Master(MasterMutant::ConfuseChannels), 10),
-    (SimMutant::Master(MasterMutant::ResolveUnseen), 5),
+    (SimMutant::Master(MasterMutant::PartialRelease), 10),
+    (SimMutant::Master(MasterMutant::ExpireExisting), 10),
+    (SimMutant::Master(MasterMutant::IgnoreRenewal), 20),
+    (SimMutant::Master(MasterMutant::ConfuseChannels), 20),
+    (SimMutant::Master(MasterMutant::ResolveUnseen), 20),
     (SimMutant::Master(MasterMutant::ChargeLastDay), 5),
     (SimMutant::Master(MasterMutant::ReuseRunNumber), 1),
     (SimMutant::Master(MasterMutant::CollectUsedTree), 5),
@@ -96,6 +108,37 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Agent(AgentMutant::DeleteUnclaimed), 5),
     (SimMutant::Agent(AgentMutant::ServeCrashLoop), 120),
 ];
+
+/// Whether the workloads catch a mutant, or else the clients and the histories.
+pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
+    use MasterMutant::*;
+    matches!(
+        mutant,
+        SimMutant::Master(
+            ForgetStrayWriter
+                | ShortLease
+                | OverwriteMirror
+                | StaleScaling
+                | PartialRelease
+                | ExpireExisting
+                | IgnoreRenewal
+                | ConfuseChannels
+                | ResolveUnseen
+                | IgnoreDeadDisk
+                | HastyFailover
+                | SilentFailover
+                | SkipLastSnapshot
+                | PullOnlyForFailover
+                | SwitchApart
+                | PreferMirror
+                | WipeLastCopy
+                | TakeOthersBackups
+                | RollBackMirror
+                | ForgetGroupMirror
+                | MissAppChanges
+        )
+    )
+}
 
 /// The result of a run that caught a mutant.
 #[derive(Debug)]

@@ -65,7 +65,7 @@ struct TableHistory {
 }
 
 #[derive(Default)]
-struct TableSession {
+pub(crate) struct TableSession {
     subscriber: Subscriber,
     /// The state of the last round in which the session could take an update.
     expected: Option<Arc<State>>,
@@ -367,6 +367,34 @@ fn check_maintenance(table: &RoutingTable, state: &State) -> Checked {
 }
 
 impl TableSession {
+    /// Returns the session of an ingress that takes differences.
+    pub(crate) fn of_ingress() -> Self {
+        let mut subscriber = Subscriber::default();
+        subscriber.takes_differences = true;
+        subscriber.ingress = Some(Arc::default());
+        Self { subscriber, ..Self::default() }
+    }
+
+    /// Has the feed bring the session up to date, and compares its table with that of the whole state.
+    pub(crate) fn follow(
+        &mut self,
+        feed: &mut TableFeed,
+        state: &Arc<State>,
+        agent: AgentId,
+    ) -> Result<(), String> {
+        let round = feed.round(&FeedInput {
+            state: state.clone(),
+            subscribers: &[(agent, self.subscriber.clone())],
+            scope: RoutingScope::Declared,
+            is_network_on_demand: false,
+            certify: &|table| certify(table, state),
+            has_key: true,
+        });
+        round.updates.into_iter().for_each(|updates| self.subscriber.send(updates));
+        self.expected = Some(state.clone());
+        self.receive(RoutingScope::Declared)
+    }
+
     fn receive(&mut self, scope: RoutingScope) -> Result<(), String> {
         while let Some(message) = self.subscriber.next_message() {
             self.read(&message).map_err(|error| format!("an update is unreadable: {error}"))?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use agent::core::volume_deletion::{CopyFate, fate};
 use base::ids::{AgentId, TaskId};
 use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy, set_aside_copies};
-use master::volume_transfers::copy_plan;
+use master::volumes::copy_plan;
 use serde_json::json;
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::{CopyContent, CopyLabel, ReleaseGround, StoredCopy, VolumeInventory};
@@ -244,6 +244,7 @@ impl VolumeHistory {
         let connected = self.machines.iter().filter(|(_, machine)| !machine.is_cut_off);
         let inventories = connected.map(|(agent, machine)| {
             let copies = machine.copies.iter().map(|(directory, copy)| StoredCopy {
+                strains: Default::default(),
                 directory: directory.clone(),
                 label: copy.label.clone(),
                 content: copy.is_measured.then(CopyContent::default),

@@ -1,109 +1,14 @@
 //! Tests that whoever does what `status` advises gets the last good copy of a volume back. They use only the CLI and the files of volumes.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use harness::cargo::output_of;
-use harness::{Daemon, ProcessCluster, RestClient, wait_for, wait_until};
+use harness::{ProcessCluster, RestClient, wait_for, wait_until};
 use serde_json::json;
 
+use super::database::Database;
 use crate::documentation::import_busybox;
-
-/// The app `/db` on `agent-1`, with the volumes `data` and `spool`.
-struct Database {
-    daemons: Vec<Daemon>,
-    cluster: ProcessCluster,
-}
-
-impl Database {
-    fn with_rows(rows: &str) -> anyhow::Result<Self> {
-        let cluster = ProcessCluster::new()?;
-        let db = Self { daemons: cluster.start("process")?.into(), cluster };
-        let volumes = ["data", "spool"]
-            .map(|name| json!({"containerPath": name, "mode": "RW", "persistent": {"size": 10}}));
-        db.cluster.create_app(
-            &json!({"id": "/db", "cmd": "exec sleep 1000", "cpus": 0.1, "mem": 32, "portDefinitions": [],
-            "maxLaunchDelaySeconds": 2, "container": {"type": "MESOS", "volumes": volumes}}),
-        )?;
-        db.cluster.wait_until_running("/db", 1)?;
-        db.write(rows)?;
-        Ok(db)
-    }
-
-    fn mirror(&mut self, every: &str) -> anyhow::Result<()> {
-        self.daemons.push(self.cluster.agent("agent-2", "process")?);
-        wait_until("the mirror", || self.run(&format!("volumes mirror /db --every {every} --max-pause 60s")))
-            .map(drop)
-    }
-
-    fn back_up(&self, target: &Path) -> anyhow::Result<()> {
-        self.run("ca init")?;
-        wait_until("the backups", || self.run(&format!("backups enable {}", target.display()))).map(drop)
-    }
-
-    fn run(&self, line: &str) -> anyhow::Result<String> {
-        let mut command = self.cluster.clusterctl(&Vec::from_iter(line.split_whitespace()))?;
-        output_of(command.env("RESTIC_PASSWORD", "password").current_dir(self.cluster.dir.path()))
-    }
-
-    /// Returns the directories of the copies on an agent.
-    fn copies(&self, agent: &str) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.cluster.path(agent).join("volumes")).into_iter().flatten().flatten();
-        entries.map(|entry| entry.path()).filter(|path| path.join("spool").is_dir()).collect()
-    }
-
-    fn write(&self, rows: &str) -> anyhow::Result<()> {
-        Ok(fs::write(self.copies("agent-1")[0].join("data/rows"), rows)?)
-    }
-
-    fn await_mirrored(&self, file: &str, text: &str) -> anyhow::Result<()> {
-        let has_text = |copy: &PathBuf| fs::read_to_string(copy.join(file)).is_ok_and(|found| found == text);
-        wait_for(text, || Ok(self.copies("agent-2").iter().any(has_text)))
-    }
-
-    fn mirror_info(&self) -> anyhow::Result<serde_json::Value> {
-        Ok(self.cluster.get("/v1/volumes")?["volumes"][0]["mirror"].take())
-    }
-
-    fn lose_directory(&self) -> anyhow::Result<()> {
-        let stopped_at = system::clock::now().to_string();
-        self.run("scale /db 0")?;
-        wait_for("the snapshot after the stop", || {
-            Ok(self.mirror_info()?["takenAt"].as_str() > Some(&stopped_at))
-        })?;
-        fs::remove_dir_all(&self.copies("agent-1")[0])?;
-        self.run("scale /db 1 --detach").map(drop)
-    }
-
-    /// Waits for a problem with these words, and returns its first command line.
-    fn advice(&self, words: &str) -> anyhow::Result<String> {
-        wait_until(words, || {
-            let problems = self.cluster.get("/v1/status")?["problems"].take();
-            let mut reasons =
-                problems.as_array().into_iter().flatten().filter_map(|problem| problem["reason"].as_str());
-            let line =
-                reasons.find(|reason| reason.contains(words)).and_then(|reason| reason.split('`').nth(1));
-            line.map(str::to_owned).with_context(|| problems.to_string())
-        })
-    }
-
-    /// Runs that line as it is printed, and returns it.
-    fn follow(&self, words: &str) -> anyhow::Result<String> {
-        let line = self.advice(words)?;
-        for command in line.split(" && ") {
-            self.run(command.strip_prefix("clusterctl ").context("no command")?)
-                .with_context(|| line.clone())?;
-        }
-        Ok(line)
-    }
-
-    fn expect_rows(&self, rows: &str) -> anyhow::Result<()> {
-        let found = wait_until("the task", || self.run("exec /db -- cat data/rows"))?;
-        ensure!(found == rows, "the task has {found:.100}");
-        Ok(())
-    }
-}
 
 #[test]
 fn a_lost_directory_comes_back_from_its_mirror_with_the_last_writes_before_a_stop() -> anyhow::Result<()> {

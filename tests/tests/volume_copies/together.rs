@@ -49,13 +49,17 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
     run("backups restore /shop")?;
     assert_eq!(content()?, "oldold");
 
-    let copy = wait_until("a copy", || {
-        Ok(cluster.get("/v1/volume-copies")?["copies"][0]["id"]
-            .as_str()
-            .context("none is listed")?
-            .to_owned())
+    let copies = wait_until("both copies", || {
+        let listed = cluster.get("/v1/volume-copies")?;
+        [0, 1]
+            .map(|at| listed["copies"][at]["id"].as_str().map(str::to_owned))
+            .into_iter()
+            .collect::<Option<Vec<_>>>()
+            .context("too few")
     })?;
-    run(&format!("volumes use {copy}"))?;
+    run(&format!("volumes use {}", copies[0]))?;
+    assert_eq!(content()?, "newnew");
+    run(&format!("volumes use {}", copies[1]))?;
     assert_eq!(content()?, "newnew");
 
     run("compose stop")?;
@@ -72,5 +76,11 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
     assert!(run("volumes remove /sho --copies").is_err());
     run("volumes remove /shop --copies")?;
     assert_eq!((copies()?, content()?), (0, "oldold".to_owned()));
+
+    fs::write(cluster.path("compose.yaml"), PROJECT.replace("IMAGE", &image.0).replace("seen:", "renamed:"))?;
+    let planned =
+        cluster.clusterctl(&["compose", "up", "--plan"])?.current_dir(cluster.dir.path()).output()?;
+    assert!(String::from_utf8_lossy(&planned.stderr).contains("Its data stays in /shop/seen"), "{planned:?}");
+    fs::write(cluster.path("compose.yaml"), PROJECT.replace("IMAGE", &image.0))?;
     run("compose down -v").map(drop)
 }

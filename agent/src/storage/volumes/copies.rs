@@ -14,12 +14,12 @@ use system::disk_space::{DiskPressure, DiskSpace};
 use system::files;
 use tracing::{info, warn};
 
+use super::archive;
+use super::transfer_calls::CopyProgress;
 use super::{Volumes, locked, runtime_record};
 use crate::core::volume_deletion::{CopyFate, fate};
 use crate::runtimes::docker::remove_if_denied;
 use crate::sandbox::ConfinedDir;
-use crate::storage::volume_archive;
-use crate::storage::volume_calls::CopyProgress;
 
 impl Volumes {
     /// Lists the copies. The share `headroom` of their disk is to stay free.
@@ -37,7 +37,8 @@ impl Volumes {
                 let label = read_label(&path);
                 if label.writes.as_ref().is_none_or(|writes| !writes.paths.is_empty()) {
                     let lacks_volumes = fs::read_dir(&path).is_ok_and(|mut volumes| volumes.next().is_none());
-                    copies.push(StoredCopy { directory, label, content, lacks_volumes });
+                    let strains = locked(&self.strains).get(&path).cloned().unwrap_or_default();
+                    copies.push(StoredCopy { directory, label, content, lacks_volumes, strains });
                 }
             }
         }
@@ -102,7 +103,7 @@ impl Volumes {
     pub(crate) fn pack_copy(&self, directory: &Path, out: &mut dyn Write) -> io::Result<()> {
         self.exclusively(directory, || {
             self.replay(directory, &mut CopyProgress::default())?;
-            volume_archive::pack(directory, out)
+            archive::pack(directory, out)
         })
     }
 
@@ -190,6 +191,7 @@ impl Volumes {
         self.discard_journal(directory)?;
         locked(&self.unused).remove(directory);
         locked(&self.contents).remove(directory);
+        locked(&self.strains).remove(directory);
         self.changed.notify_one();
         [runtime_record(directory), label_path(directory)].iter().try_for_each(
             |record| match fs::remove_file(record) {

@@ -5,25 +5,29 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use base::ids::TreeId;
-use blobs::{BlockReader, FrameFile, ScanMode, Tree, WriteOptions};
+use base::limits::MANIFEST_BYTES_MAX;
+use blobs::{FrameFile, Tree, WriteOptions};
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::CopyLabel;
 use system::disk_space::DiskSpace;
 use system::files;
+use tracing::warn;
 use transfer::MirrorContent;
 
 use super::copies::read_label;
+use super::transfer_calls::{COMPRESSION_LEVEL, CopyProgress, growth, restarted};
 use super::{ScratchDir, Volumes, check_not_superseded, locked};
 use crate::host::free_space::SpaceGuard;
-use crate::storage::volume_calls::{CopyProgress, growth, restarted};
 
 /// The extension of a committed journal. It has a manifest with the name of each mirror, and a file of blocks beside that.
 const JOURNAL: &str = "journal";
 const BLOCKS: &str = "blocks";
+/// A window of this size spans two manifests.
+const WINDOW_LOG_MAX: u32 = MANIFEST_BYTES_MAX.ilog2() + 1;
 
 impl Volumes {
     /// Creates a mirror unless it exists.
@@ -122,6 +126,32 @@ impl Volumes {
     }
 }
 
+/// The manifest of a snapshot as it travels. It is empty if nothing has changed.
+pub(super) struct SentManifest {
+    pub(super) bytes: Vec<u8>,
+    /// Whether it is compressed with the last manifest as the dictionary, so that resting files take next to nothing.
+    pub(super) is_difference: bool,
+}
+
+impl SentManifest {
+    pub(super) fn difference(old: &[u8], new: &[u8]) -> io::Result<Vec<u8>> {
+        let mut encoder = zstd::Encoder::with_ref_prefix(Vec::new(), COMPRESSION_LEVEL, old)?;
+        encoder.window_log((old.len() + new.len()).next_power_of_two().ilog2().clamp(10, WINDOW_LOG_MAX))?;
+        encoder.long_distance_matching(true)?;
+        encoder.write_all(new)?;
+        encoder.finish()
+    }
+
+    fn whole(self, old: &[u8]) -> io::Result<Vec<u8>> {
+        if !self.is_difference {
+            return Ok(self.bytes);
+        }
+        let (mut decoder, mut whole) = (zstd::Decoder::with_ref_prefix(&self.bytes[..], old)?, Vec::new());
+        decoder.window_log_max(WINDOW_LOG_MAX)?;
+        decoder.take(MANIFEST_BYTES_MAX as u64 + 1).read_to_end(&mut whole).map(|_| whole)
+    }
+}
+
 /// A snapshot that is arriving. It holds no lock, so a promotion does not wait for a source that has died.
 pub(crate) struct Journal<'a> {
     volumes: &'a Volumes,
@@ -131,38 +161,39 @@ pub(crate) struct Journal<'a> {
 }
 
 impl Journal<'_> {
-    /// Stores the manifest of one mirror, and the blocks that `baseline` lacks. The manifest is empty if nothing has changed.
-    pub(crate) fn add(
+    /// Stores the manifest of one mirror, and the changes of its blocks since `baseline`.
+    pub(super) fn add(
         &mut self,
         key: &VolumeKey,
         baseline: TreeId,
-        manifest: &[u8],
-        blocks: &mut dyn Read,
+        manifest: SentManifest,
+        changes: &mut dyn Read,
     ) -> io::Result<()> {
         let directory = self.volumes.path(key);
         self.baselines.insert(directory.clone(), baseline);
-        if manifest.is_empty() {
+        if manifest.bytes.is_empty() {
             return Ok(());
         }
-        let old = Some(self.volumes.mirrored_tree(key)?)
-            .filter(|old| old.id() == baseline)
-            .ok_or_else(restarted)?;
-        let new = Tree::decode(manifest)?;
+        let old = self.volumes.mirrored_tree(key)?;
+        let manifest = manifest
+            .whole(&Some(old.encode()).filter(|old| Tree::id_of(old) == baseline).ok_or_else(restarted)?)?;
+        let new = Tree::decode(&manifest)?;
         if new.entries().len() == 1 && old.entries().len() > 1 {
             return Err(io::Error::new(ErrorKind::NotFound, "the volume's directory is missing"));
         }
-        let needed = blobs::needed_blocks(&new, Some(&old));
-        let mut need = growth(&new, Some(&old));
-        need.bytes += needed.iter().map(|block| u64::from(block.bytes)).sum::<u64>();
-        self.volumes.check_room(need)?;
+        let growth = growth(&new, Some(&old));
+        self.volumes.check_room(growth)?;
         let path = self.scratch.path().join(key.directory_name());
         let file = File::create(path.with_added_extension(BLOCKS))?;
-        let mut blocks = BlockReader::new(SpaceGuard::new(blocks, || DiskSpace::of(&directory)));
-        if blobs::send_blocks(&needed, &mut blocks, &file)? > 0 {
-            return Err(io::Error::other("the source has lost blocks of its snapshot"));
+        let changes = SpaceGuard::new(changes, || DiskSpace::of(&directory));
+        if !blobs::receive_changes(&directory, &old, &new, changes, &file)? {
+            warn!(mirror = %key, "a block of the mirror is damaged; it is read in full and repaired");
+            locked(&self.volumes.progress_of(key)).written = None;
+            return Err(restarted());
         }
         file.sync_all()?;
-        files::write_atomic(&path, manifest, true)
+        self.volumes.check_room(growth)?;
+        files::write_atomic(&path, &manifest, true)
     }
 
     /// Makes the snapshot that of its mirrors, unless one was promoted or updated meanwhile.
@@ -193,7 +224,7 @@ impl Journal<'_> {
 }
 
 fn content<'a>(directory: &Path, progress: &'a mut CopyProgress) -> io::Result<&'a Tree> {
-    let scan = || blobs::scan(directory, ScanMode::Exact { previous: None }).map(|scan| scan.tree);
+    let scan = || blobs::scan_copy(directory).map(|scan| scan.tree);
     let tree = progress.written.take().map_or_else(scan, Ok)?;
     Ok(progress.written.insert(tree))
 }

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use blobs::{Baseline, Capture, ScanMode, Tree};
 use spec::task::volumes::VolumeKey;
+use spec::wire::volume_copies::{SnapshotLimit, SnapshotStrain};
 use system::disk_space::DiskSpace;
 use system::files;
 
+use super::transfer_calls::{CopyProgress, check_exists};
 use super::{Volumes, check_not_superseded, locked};
 use crate::host::free_space::{SpaceNeed, check_space};
 use crate::sandbox::ConfinedDir;
-use crate::storage::volume_calls::{CopyProgress, check_exists};
 
 const EXTENSION: &str = "scratch";
 
@@ -57,20 +58,35 @@ impl Volumes {
         Ok(paths)
     }
 
-    pub(crate) fn check_room(&self, need: SpaceNeed) -> io::Result<()> {
-        check_space(DiskSpace::of(&self.root)?, need)
+    pub(super) fn space(&self) -> io::Result<DiskSpace> {
+        DiskSpace::of(&self.root)
     }
 
-    /// Returns a new capture of a copy, and its staging directory.
+    pub(crate) fn check_room(&self, need: SpaceNeed) -> io::Result<()> {
+        check_space(self.space()?, need)
+    }
+
+    /// Returns a new capture of a copy, and its staging directory. `begin` gets the paths of both.
     pub(crate) fn begin_capture(
         &self,
         key: &VolumeKey,
-        baseline: Option<Arc<Baseline>>,
+        begin: impl FnOnce(&Path, &Path) -> io::Result<Capture>,
     ) -> io::Result<(Capture, ScratchDir)> {
         check_exists(&self.path(key))?;
         check_not_superseded(&self.path(key))?;
         let staging = self.scratch()?;
-        Ok((Capture::new(&self.path(key), staging.path(), baseline)?, staging))
+        Ok((begin(&self.path(key), staging.path())?, staging))
+    }
+
+    /// Notes which limit the last snapshot of a copy for its backup or its mirror has come close to.
+    pub(super) fn note_strain(&self, key: &VolumeKey, is_backup: bool, limit: Option<SnapshotLimit>) {
+        let mut all = locked(&self.strains);
+        let strains = all.entry(self.path(key)).or_default();
+        let was_strained = strains.extract_if(.., |strain| strain.is_backup == is_backup).count() > 0;
+        strains.extend(limit.map(|limit| SnapshotStrain { is_backup, limit }));
+        if was_strained || limit.is_some() {
+            self.changed.notify_one();
+        }
     }
 
     /// Returns what the mirror of a copy was last sent. Fails if the copy is not one that tasks may use.
@@ -89,8 +105,8 @@ impl Volumes {
         }
     }
 
-    pub(crate) fn set_baseline(&self, key: &VolumeKey, baseline: Baseline) {
-        locked(&self.progress_of(key)).baseline = Some(baseline.into());
+    pub(crate) fn set_baseline(&self, key: &VolumeKey, baseline: Baseline) -> Arc<Baseline> {
+        locked(&self.progress_of(key)).baseline.insert(baseline.into()).clone()
     }
 
     /// Finds out which files of a copy its mirror has, whose tree this is.

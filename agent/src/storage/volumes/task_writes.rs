@@ -15,10 +15,10 @@ use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::{CopyLabel, ReleaseGround, TaskWrites};
 use system::files;
 
+use super::archive;
 use super::copies::read_label;
 use super::{Volumes, locked};
 use crate::sandbox::ConfinedDir;
-use crate::storage::volume_archive;
 use crate::task::task_key::task_key;
 
 /// The directory of the [`Watch`]es, among the volumes.
@@ -125,7 +125,7 @@ impl Volumes {
         ConfinedDir::open(&self.root)?.remove_tree(directory.file_name().unwrap_or_default())?;
         files::make_dir(&directory, files::PRIVATE)?;
         let top = path.rsplit('/').next().unwrap_or_default();
-        volume_archive::unpack(archive, &directory, &[top.to_owned()])?;
+        archive::unpack(archive, &directory, &[top.to_owned()])?;
         fs::rename(directory.join(top), directory.join(name))?;
         self.label_writes(task, name, vec![path.to_owned()])?;
         let mut watch = self.watch_of(task)?;

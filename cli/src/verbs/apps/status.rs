@@ -152,6 +152,14 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
     if let Some(backups) = &status.backups {
         lines.insert(lines.len() - 1, crate::verbs::cluster::backups::summary_line(backups, now));
     }
+    lines.extend(status.lease_seconds.iter().filter(|_| is_copy).map(|(app, seconds)| {
+        paint(
+            RED,
+            &format!(
+                "{app} is stopped from {seconds} s after the loss of the leader until there is one again"
+            ),
+        )
+    }));
     let mut rows = table(&["PROBLEM", "WHERE", "SINCE"]);
     let (causes, causes_left_out) = causes(status);
     for CauseInfo { severity, problem, affects, affects_left_out } in causes.iter().take(PROBLEMS_SHOWN) {

@@ -198,6 +198,7 @@ fn many_files_are_restored_in_order_with_few_requests() {
     (0..10).for_each(|name| fs::create_dir(from.path().join(name.to_string())).unwrap());
     (1..100).for_each(|number| fs::write(from.path().join(path(number)), content(number)).unwrap());
     open().save_directory(&BackupSubject::Cluster, "own", Timestamp::from_millis(1), from.path()).unwrap();
+    requests.try_iter().for_each(drop);
     let mut archive = Vec::new();
     open().snapshot(&open().snapshots().unwrap()[0].id).unwrap().write_path("", &mut archive).unwrap();
     blobs::unpack_tar(archive.as_slice(), to.path(), |_, _| Ok(())).unwrap();

@@ -31,6 +31,28 @@ pub struct StoredCopy {
     pub content: Option<CopyContent>,
     /// Whether the directory has no volume in it, not even an empty one.
     pub lacks_volumes: bool,
+    /// The limits that its last snapshots have come close to.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub strains: Vec<SnapshotStrain>,
+}
+
+/// A snapshot on a file system without reflinks that has taken more than half of what it may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotStrain {
+    /// Whether it was for a backup, or else for the mirror.
+    pub is_backup: bool,
+    /// What it has taken.
+    pub limit: SnapshotLimit,
+}
+
+/// What a snapshot needs, beside the most that it can get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum SnapshotLimit {
+    /// The time for which tasks are frozen.
+    Pause { millis: u64, millis_max: u64 },
+    /// The disk space for the copies of changing files.
+    Space { bytes: u64, free_bytes: u64 },
 }
 
 /// What an agent stores about a copy. Those of releases before 0.5 have the default, which protects the data.

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::{AgentId, GroupId};
-use base::limits::{REPLACED_COPY_SECONDS, VOLUME_COPIES_LISTED_MAX};
+use base::limits::VOLUME_COPIES_LISTED_MAX;
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::task::volumes::VolumeKey;
-use spec::wire::volume_copies::{StoredCopy, VolumeInventory};
-use state::{Presence, State, VolumeClaim};
+use spec::wire::volume_copies::{SnapshotStrain, StoredCopy, VolumeInventory};
+use state::{Presence, Replica, ReplicaRole, State, VolumeClaim, VolumeCopy};
 
 /// The last inventory of each agent that has sent one.
 pub type Inventories = BTreeMap<AgentId, Arc<VolumeInventory>>;
@@ -113,18 +113,40 @@ impl CurrentCopy {
     }
 }
 
-/// Returns the mirrored volumes whose agent lacks the copy in use.
-pub fn missing_volumes(state: &State, inventories: &Inventories) -> Vec<VolumeKey> {
-    let is_missing = |claim: &VolumeClaim| {
+/// What the leader knows about the protection of a volume, beyond the state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeFinding {
+    /// It has a mirror, and its agent lacks the copy in use.
+    Missing,
+    /// Its snapshots are close to a limit.
+    Strained(SnapshotStrain),
+    /// The agent of its mirror cannot pull an image, for this reason.
+    NoImage(String),
+}
+
+/// The findings, by the keys of their claims.
+pub type VolumeFindings = Vec<(VolumeKey, VolumeFinding)>;
+
+/// Returns what the inventories say about the copies in use.
+pub fn inventory_findings(state: &State, inventories: &Inventories) -> VolumeFindings {
+    let mut findings = Vec::new();
+    for (key, claim) in &state.volumes {
+        let Some(listed) = inventories.get(&claim.agent) else { continue };
         let name = claim.directory(claim.copies.number).directory_name();
-        let listed =
-            inventories.get(&claim.agent).filter(|listed| listed.copies.len() < VOLUME_COPIES_LISTED_MAX);
-        listed.is_some_and(|listed| {
-            listed.copies.iter().all(|copy| copy.directory != name || copy.lacks_volumes)
-        })
-    };
-    let mirrored = state.volumes.values().filter(|claim| claim.copies.mirror.latest.is_some());
-    mirrored.filter(|claim| is_missing(claim)).map(|claim| claim.key()).collect()
+        let stored = listed.copies.iter().find(|copy| copy.directory == name);
+        let has_mirror = claim.copies.mirror.latest.is_some();
+        if has_mirror
+            && listed.copies.len() < VOLUME_COPIES_LISTED_MAX
+            && stored.is_none_or(|copy| copy.lacks_volumes)
+        {
+            findings.push((key.clone(), VolumeFinding::Missing));
+        }
+        let strains = stored.iter().flat_map(|copy| &copy.strains);
+        let current =
+            strains.filter(|strain| if strain.is_backup { state.backups.is_some() } else { has_mirror });
+        findings.extend(current.map(|strain| (key.clone(), VolumeFinding::Strained(*strain))));
+    }
+    findings
 }
 
 /// Returns the copies that are set aside, also those that their agent has not measured yet.
@@ -161,31 +183,39 @@ pub fn set_aside_copies(state: &State, inventories: &Inventories) -> Vec<SetAsid
 fn classify(state: &State, inventories: &Inventories, agent: &AgentId, stored: &StoredCopy) -> SetAsideCopy {
     let claim = claim_of(state, stored);
     let former = claim.and_then(|claim| {
-        let mut former = claim.copies.former.iter().filter(|former| former.copy.agent == *agent);
-        former.find(|former| claim.directory(former.copy.number).directory_name() == stored.directory)
+        let is_it = |copy: &VolumeCopy| {
+            copy.agent == *agent && claim.directory(copy.number).directory_name() == stored.directory
+        };
+        claim
+            .replicas()
+            .into_iter()
+            .find(|replica| replica.role == ReplicaRole::Former && replica.copy.as_ref().is_some_and(is_it))
     });
-    let is_stranded =
-        claim.is_some_and(|claim| CurrentCopy::of(state, inventories, claim) == CurrentCopy::Unusable);
-    // A mirror is newer than every copy that tasks have left.
-    let has_mirror = claim
-        .and_then(|claim| state.agents.get(&claim.copies.mirror.complete_copy()?.agent))
-        .is_some_and(|agent| agent.presence == Presence::NotLost);
-    let expires_at = match former {
-        _ if claim.is_none() || is_stranded && !mutants::is_enabled(mutants::Mutant::ExpireLastCopy) => None,
-        _ if stored.label.is_incomplete => Some(state.now),
-        Some(former) if former.is_replaced => Some(former.left_at.plus_seconds(REPLACED_COPY_SECONDS)),
-        _ => None,
+    let stranded = claim.filter(|claim| CurrentCopy::of(state, inventories, claim) == CurrentCopy::Unusable);
+    let has_primary =
+        claim.is_some() && (stranded.is_none() || mutants::is_enabled(mutants::Mutant::ExpireLastCopy));
+    let replica = former.clone().unwrap_or(Replica {
+        role: ReplicaRole::Former,
+        copy: None,
+        at: None,
+        is_covered: false,
+    });
+    let expires_at = match stored.label.is_incomplete {
+        true => Replica { is_covered: true, ..replica.clone() }.may_go(has_primary).then_some(state.now),
+        false => replica.expires_at(has_primary),
+    };
+    let is_best = |claim| {
+        state.volume(claim).best_replica(Some(replica)).is_some_and(|best| best.role == ReplicaRole::Former)
     };
     SetAsideCopy {
         agent: agent.clone(),
         stored: stored.clone(),
         volume: claim.map(VolumeClaim::key),
-        left_at: former.map(|former| former.left_at),
+        left_at: former.and_then(|former| former.at),
         expires_at,
-        is_offered: is_stranded
-            && !has_mirror
-            && !stored.label.is_incomplete
-            && stored.label.emptied.is_none(),
+        is_offered: !stored.label.is_incomplete
+            && stored.label.emptied.is_none()
+            && stranded.is_some_and(is_best),
     }
 }
 

@@ -1,8 +1,9 @@
 //! Finds mirrors that are missing or old, and failovers that are due, impossible or have lost writes.
 
-use state::{MirrorRefusal, MirrorSet, Presence, VolumeRefusal, VolumeTransferKind, short_task};
+use state::{MirrorRefusal, Presence, Volume, VolumeClaim, VolumeRefusal, VolumeTransferKind, short_task};
 
 use super::{ClusterView, EXPECTED_MILLIS, Problem, ProblemCause, ProblemKind, Severity};
+use crate::measured::volume_copies::VolumeFinding;
 use crate::reasons::{MirrorProblem, ProblemReason, Recovery};
 
 /// How long a failover is reported.
@@ -10,7 +11,7 @@ const FAILOVER_SHOWN_MILLIS: u64 = 24 * 3_600_000;
 
 /// Returns the problems of mirrors, and the recent failovers.
 pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
-    of_mirrors(view).chain(view.state.volumes.iter().filter_map(move |(key, claim)| {
+    of_mirrors(view).chain(strains(view)).chain(view.state.volumes.iter().filter_map(move |(key, claim)| {
         let [from, at] = claim
             .copies
             .mirror
@@ -44,9 +45,10 @@ fn of_mirrors(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let agent =
             claim.copies.mirror.copies().next().filter(|_| !is_away).map_or(&source.id, |copy| &copy.agent);
         // It is named after the volume that matters most: one that is missing, and one that is worth a backup.
-        let named = set.claims.iter().min_by_key(|claim| {
-            (!view.missing_volumes.contains(&claim.key()), view.state.is_excluded_from_backups(claim))
-        })?;
+        let named = set
+            .claims
+            .iter()
+            .min_by_key(|claim| (!is_missing(view, claim), view.state.is_excluded_from_backups(claim)))?;
         let name = named.key().owner_id().to_owned();
         let problem = Problem::new(
             if is_dead || matches!(reason, MirrorProblem::Missing(_)) {
@@ -63,22 +65,44 @@ fn of_mirrors(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     })
 }
 
-fn obstacle(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<VolumeRefusal> {
+fn findings<'a>(
+    view: ClusterView<'a>,
+    claim: &VolumeClaim,
+) -> impl Iterator<Item = &'a VolumeFinding> + use<'a> {
+    let key = claim.key();
+    view.volume_findings.iter().filter(move |(volume, _)| *volume == key).map(|(_, finding)| finding)
+}
+
+fn is_missing(view: ClusterView<'_>, claim: &VolumeClaim) -> bool {
+    findings(view, claim).any(|finding| *finding == VolumeFinding::Missing)
+}
+
+/// Returns the snapshots that are close to a limit of their file system.
+fn strains(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    view.volume_findings.iter().filter_map(move |(key, finding)| {
+        let VolumeFinding::Strained(strain) = finding else { return None };
+        let name = view.state.volumes.get(key)?.key().owner_id().to_owned();
+        let reason = ProblemReason::Mirror(MirrorProblem::Strained(*strain));
+        Some(Problem::new(Severity::Warning, ProblemKind::Volume, name, ProblemCause::SnapshotLimit, reason))
+    })
+}
+
+fn obstacle(view: ClusterView<'_>, set: &Volume<'_>) -> Option<VolumeRefusal> {
     set.check_automatic(view.now).and_then(|()| Ok(set.check_leases()?)).err()
 }
 
-fn awaited_stop(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProblem> {
+fn awaited_stop(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProblem> {
     set.first().copies.transfer.as_ref().filter(|transfer| transfer.kind == VolumeTransferKind::Failover)?;
     let host = view.state.host_of(&set.tasks().next()?.agent);
     Some(MirrorProblem::AwaitsStop { host, recovery: Recovery::of_mirror(view.state, set, true)? })
 }
 
-fn dead_disk(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProblem> {
+fn dead_disk(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProblem> {
     let obstacle = obstacle(view, set).filter(|_| set.failover().is_some());
     Some(MirrorProblem::DeadDisk { recovery: Recovery::of(view.state, set, true)?, obstacle })
 }
 
-fn without_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProblem> {
+fn without_source(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProblem> {
     let snapshot = set.snapshot().ok()?;
     let host = view.state.host_of(&snapshot.copy.agent);
     let Some(obstacle) = obstacle(view, set) else {
@@ -93,7 +117,7 @@ fn without_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorPr
     Some(MirrorProblem::Offered { host, taken_at: snapshot.taken_at, volume, obstacle })
 }
 
-fn with_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProblem> {
+fn with_source(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProblem> {
     let every_millis = u64::from(set.setting()?.policy.every_seconds) * 1000;
     let mirror = &set.first().copies.mirror;
     let taken_at = set.snapshot().ok().map(|snapshot| snapshot.taken_at);
@@ -105,7 +129,7 @@ fn with_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProbl
         )
     };
     let reason = if let Some(failure) = mirror.failure.clone() {
-        let is_missing = set.claims.iter().any(|claim| view.missing_volumes.contains(&claim.key()));
+        let is_missing = set.claims.iter().any(|claim| is_missing(view, claim));
         let recovery = Recovery::of(view.state, set, false).filter(|_| is_missing);
         recovery.map_or(MirrorProblem::Failed { failure, taken_at }, MirrorProblem::Missing)
     } else if mirror.target.is_none() && !view.state.agents.values().any(|agent| set.can_be_on(agent)) {
@@ -119,7 +143,13 @@ fn with_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProbl
     } else if set.failover().is_some() && view.state.masters.len() == 1 {
         MirrorProblem::SingleMaster
     } else {
-        return None;
+        let host = view.state.host_of(&mirror.target.as_ref()?.agent);
+        let failure =
+            set.claims.iter().flat_map(|claim| findings(view, claim)).find_map(|finding| match finding {
+                VolumeFinding::NoImage(failure) => Some(failure.clone()),
+                _ => None,
+            })?;
+        MirrorProblem::NoImage { host, failure }
     };
     Some(reason)
 }

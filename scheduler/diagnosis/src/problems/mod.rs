@@ -28,7 +28,7 @@ use state::agent_condition::ObservedConditions;
 use crate::measured::blocked_transfer::BlockedTransfer;
 use crate::measured::ingresses::IngressSummaries;
 use crate::measured::master_status::MasterStatus;
-use crate::measured::volume_copies::SetAsideCopy;
+use crate::measured::volume_copies::{SetAsideCopy, VolumeFinding};
 use crate::waits::{QueueReports, RunWaits};
 use apps::{app_problem, deployment_problems, secret_problem};
 pub use apps::{has_problem_wait, serving_count};
@@ -64,8 +64,8 @@ pub struct ClusterView<'a> {
     pub host_addresses: &'a crate::measured::host_addresses::HostAddresses,
     /// The copies of volumes that are set aside, in the order of their owners.
     pub set_aside: &'a [SetAsideCopy],
-    /// The mirrored volumes that their agent lacks.
-    pub missing_volumes: &'a [spec::task::volumes::VolumeKey],
+    /// What the leader has found out about volumes.
+    pub volume_findings: &'a [(spec::task::volumes::VolumeKey, VolumeFinding)],
     /// The agents that others could not connect to.
     pub blocked_transfers: &'a [BlockedTransfer],
     /// The masters; empty if they are not known.

@@ -137,6 +137,8 @@ pub enum ProblemCause {
     Restore,
     /// The last delivery to a notification channel has failed.
     Channel,
+    /// The snapshots of a volume are close to a limit of its file system.
+    SnapshotLimit,
 }
 
 impl ProblemCause {
@@ -187,6 +189,7 @@ impl ProblemCause {
             Self::VolumeTransfer => "transfer of a volume has stopped its task or has failed",
             Self::Backup => "backup has failed or is overdue",
             Self::Restore => "data waits to be restored",
+            Self::SnapshotLimit => "snapshots of a volume are close to a limit",
             Self::Failover => "volume has failed over",
             Self::Mirror => "mirror of a volume is behind or is needed",
             Self::CopySetAside => "copy of a volume waits for a decision",

@@ -82,7 +82,7 @@ fn command_to_recover(state: &State, copy: &SetAsideCopy, is_whole: bool) -> Str
     match copy.volume.as_ref().and_then(|key| state.volumes.get(key)) {
         _ if !is_whole => fetch,
         // `volumes use` would take it away from the volumes that its tasks need on the same machine.
-        Some(claim) if claim.agent != copy.agent && state.mirror_set(claim).claims.len() > 1 => {
+        Some(claim) if claim.agent != copy.agent && state.volume(claim).claims.len() > 1 => {
             format!("{fetch} && clusterctl volumes restore {} {id}.tar", short_task(&claim.task))
         }
         _ => format!("clusterctl volumes use {id}"),

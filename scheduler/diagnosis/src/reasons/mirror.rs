@@ -1,8 +1,8 @@
 //! What is not well with the mirror of a volume.
 
 use base::time::Timestamp;
-use spec::backups::BackupSubject;
-use state::{Agent, MirrorSet, Presence, State, VolumeClaim, VolumeRefusal, short_task};
+use spec::wire::volume_copies::{SnapshotLimit, SnapshotStrain};
+use state::{Agent, Presence, ReplicaRole, State, Volume, VolumeRefusal, short_task};
 
 use super::after;
 
@@ -43,6 +43,32 @@ pub enum MirrorProblem {
     Missing(Recovery),
     #[error("it failed over at {at}. Writes between {from} and then may exist only on its former machine")]
     FailedOver { from: Timestamp, at: Timestamp },
+    #[error("{host}, which has its mirror, cannot pull an image that a failover needs: {failure}")]
+    NoImage { host: String, failure: String },
+    #[error("{}", strain_text(*.0))]
+    Strained(SnapshotStrain),
+}
+
+fn strain_text(strain: SnapshotStrain) -> String {
+    let (taken, remedy) = match strain.limit {
+        SnapshotLimit::Pause { millis, millis_max } => (
+            format!("has paused its tasks for {millis} of at most {millis_max} ms"),
+            if strain.is_backup {
+                "Raise `--max-pause` of `clusterctl backups enable`"
+            } else {
+                "Raise `--max-pause` of `clusterctl volumes mirror`"
+            },
+        ),
+        SnapshotLimit::Space { bytes, free_bytes } => (
+            format!("has needed {} of the {} MiB that its disk has free", bytes >> 20, free_bytes >> 20),
+            "Free some space",
+        ),
+    };
+    format!(
+        "the last snapshot for its {} {taken}, and fails if its changing files grow much more. {remedy}, or put the agent's data \
+         directory on XFS or btrfs",
+        if strain.is_backup { "backup" } else { "mirror" }
+    )
 }
 
 /// The commands with which volumes go on without their data: from the newest of their mirror and their backups.
@@ -58,23 +84,18 @@ pub struct Recovery {
 
 impl Recovery {
     /// Returns `None` if no copy has all volumes. `is_away`: the machine of the volumes does not respond, and a person switches it off.
-    pub(crate) fn of(state: &State, set: &MirrorSet<'_>, is_away: bool) -> Option<Self> {
+    pub(crate) fn of(state: &State, set: &Volume<'_>, is_away: bool) -> Option<Self> {
         let (mirror, source) = (Self::of_mirror(state, set, is_away), state.agents.get(&set.first().agent)?);
-        let mirrored_at = mirror.as_ref().map(|mirror| mirror.at);
-        let newer_backup = |claim: &&VolumeClaim| {
-            let record = state.backups.as_ref()?.records.get(&BackupSubject::Volume(claim.key()))?;
-            // One that has shrunk since may be of the damage.
-            let is_intact =
-                record.shrunk.zip(mirrored_at).is_none_or(|((at, _), mirrored_at)| at < mirrored_at);
-            record.succeeded_at.filter(|at| is_intact && Some(*at) > mirrored_at)
-        };
-        let saved = Vec::from_iter(set.claims.iter().filter(|claim| !state.is_excluded_from_backups(claim)));
-        let Some(at) = saved.iter().map(newer_backup).min().flatten() else { return mirror };
+        let best = set.best_replica(None).filter(|best| best.role == ReplicaRole::Backup);
+        let Some(at) = best.and_then(|backup| backup.at) else { return mirror };
+        let saved = Vec::from_iter(set.backed_up());
+        let is_reachable =
+            |agent| state.agents.get(agent).is_some_and(|agent| agent.presence == Presence::NotLost);
         let (to, effect) = match set.snapshot() {
-            Ok(snapshot) => {
+            Ok(snapshot) if is_reachable(&snapshot.copy.agent) => {
                 (snapshot.copy.agent.clone(), "restores the last backup, which is newer than the mirror,")
             }
-            Err(_) => (
+            _ => (
                 state.target_for_claim(set.first(), Agent::can_back_up)?.id.clone(),
                 "restores the last backup",
             ),
@@ -95,7 +116,7 @@ impl Recovery {
     }
 
     /// Like [`Self::of`], whatever backups there are.
-    pub(crate) fn of_mirror(state: &State, set: &MirrorSet<'_>, is_away: bool) -> Option<Self> {
+    pub(crate) fn of_mirror(state: &State, set: &Volume<'_>, is_away: bool) -> Option<Self> {
         let snapshot = set.snapshot().ok()?;
         let flag = if is_away { "--machine-is-off" } else { "--force" };
         Some(Self {

@@ -221,7 +221,7 @@ pub(super) fn for_saved_volume(state: &State, claim: &state::VolumeClaim) -> Opt
     if state.awaits_backup(claim) {
         return Some(Advice::AwaitRestore);
     }
-    if let Some(recovery) = crate::reasons::Recovery::of(state, &state.mirror_set(claim), true) {
+    if let Some(recovery) = crate::reasons::Recovery::of(state, &state.volume(claim), true) {
         return Some(Advice::Recover(recovery.into()));
     }
     let record = state.backups.as_ref()?.record(&spec::backups::BackupSubject::Volume(claim.key()));

@@ -69,6 +69,7 @@ pub(crate) fn adds_to_state(command: &Command, state: &State) -> bool {
                 GroupRequest::Create(_) | GroupRequest::Put(_) | GroupRequest::Apply { .. } => true,
                 GroupRequest::Apps
                 | GroupRequest::KeepImages
+                | GroupRequest::ReturnApps
                 | GroupRequest::Scale { .. }
                 | GroupRequest::RollBack { .. }
                 | GroupRequest::Remove { .. } => false,

@@ -8,10 +8,10 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use base::ids::AgentId;
-use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy};
+use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy, VolumeFindings};
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::VolumeInventory;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 /// The transfers and measurements of volumes on this master.
 #[derive(Debug, Default)]
@@ -26,8 +26,10 @@ pub struct VolumeActivity {
     inventories: Mutex<Arc<Inventories>>,
     /// The copies that are set aside, as of the leader's last review.
     pub set_aside: ArcSwap<Vec<SetAsideCopy>>,
-    /// The mirrored volumes that their agent lacked at that review.
-    pub missing: watch::Sender<Vec<VolumeKey>>,
+    /// What else the reconciler has found.
+    pub findings: ArcSwap<VolumeFindings>,
+    /// The copies that were last used together with another one, by their ids, and the claims that have them now.
+    pub(crate) used_along: ArcSwap<BTreeMap<String, VolumeKey>>,
 }
 
 /// What one agent was last asked to measure.

@@ -75,7 +75,7 @@ async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
             agents: &cluster.observed_conditions(),
             ingresses: Some(&cluster.ingress_summaries()),
             set_aside: &cluster.volumes.set_aside.load(),
-            missing_volumes: &cluster.volumes.missing.borrow().clone(),
+            volume_findings: &cluster.volumes.findings.load(),
             host_addresses: &cluster.host_addresses.load(),
             blocked_transfers: &cluster.transfers.blocked(),
             masters: &masters,

@@ -16,7 +16,7 @@ fn grouped(cluster: &TestCluster, count: usize) -> (Vec<ProblemGroup>, usize) {
         agents: &ObservedConditions::default(),
         ingresses: None,
         set_aside: &[],
-        missing_volumes: &[],
+        volume_findings: &[],
         host_addresses: const { &std::collections::BTreeMap::new() },
         blocked_transfers: &[],
         masters: &[],

@@ -37,7 +37,7 @@ fn found_with(cluster: &TestCluster, is_public: bool, agents: &ObservedCondition
         agents,
         ingresses: None,
         set_aside: &[],
-        missing_volumes: &[],
+        volume_findings: &[],
         host_addresses: const { &std::collections::BTreeMap::new() },
         blocked_transfers: &[],
         masters: &[],

@@ -267,7 +267,7 @@ pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
         volumes: Default::default(),
         traffic: Default::default(),
         set_aside: cluster.volumes.set_aside.load_full(),
-        missing_volumes: cluster.volumes.missing.borrow().clone(),
+        volume_findings: cluster.volumes.findings.load().to_vec(),
         host_addresses: cluster.host_addresses.load_full(),
         blocked_transfers: cluster.transfers.blocked(),
         peaks: cluster.loads.peaks.load_full(),

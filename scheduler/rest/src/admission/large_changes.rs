@@ -115,6 +115,7 @@ fn changes_many_apps(state: &State, command: &Command) -> bool {
                 GroupRequest::Put(groups) => groups.first().map(|group| &group.id),
                 GroupRequest::Apps
                 | GroupRequest::KeepImages
+                | GroupRequest::ReturnApps
                 | GroupRequest::Create(_)
                 | GroupRequest::Apply { .. } => None,
             };

@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use base::ids::AgentId;
 use base::limits::{BUCKET_CA_BYTES_MAX, MIRROR_PAUSE_MILLIS_MAX};
 use base::time::Timestamp;
-use master::scheduled_backups::{self, RemoteRepository};
+use master::volumes::backups::{self, RemoteRepository};
 use spec::backups::{BackupSnapshot, BackupSubject, BackupTarget, DUMP_FILE};
 use spec::job::cron::Cron;
 use state::{BackupCommand, BackupSettings, Backups, Command, State, VolumeClaim, short_task};
@@ -93,8 +93,7 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest) -> ApiResult 
             key: String::new(),
             ca_certificates,
         };
-        let set =
-            scheduled_backups::set_target(api.cluster.unrestricted(), &mut settings, target, password).await;
+        let set = backups::set_target(api.cluster.unrestricted(), &mut settings, target, password).await;
         set.map_err(|error| invalid(error.to_string()))?;
         let repository = RemoteRepository::of(api.cluster.unrestricted(), &settings)?;
         let (origin, snapshots) = (repository.origin(), repository.snapshots().await?);

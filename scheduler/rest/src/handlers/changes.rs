@@ -57,6 +57,16 @@ pub(crate) struct AppChanges {
 }
 
 impl AppChanges {
+    /// Marks changes of apps as a return to earlier definitions, which leaves the mirrors of their volumes on.
+    pub fn returning(self, state: &State) -> Self {
+        let asks = |put: &PutApp| {
+            state.app(&put.app.0.id).is_some_and(|now| now.app.mirror.is_some() || now.app.failover.is_some())
+        };
+        let matters =
+            state.feature_level().since_0_6() && (self.put.iter().any(asks) || !self.remove.is_empty());
+        Self { groups: matters.then(|| (GroupId::root(), GroupRequest::ReturnApps)), ..self }
+    }
+
     /// Returns the command that makes these changes.
     pub fn into_command(self, force: bool) -> Command {
         let Self { put, remove, restart, kill, groups, if_match, release, is_scaling: _ } = self;

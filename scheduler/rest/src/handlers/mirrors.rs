@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use axum::http::StatusCode;
 use base::ids::AgentId;
-use master::volume_transfers::ServedTransfer;
+use master::volumes::ServedTransfer;
 use spec::app::MirrorPolicy;
 use state::{
     Command, FailoverGround, MirrorRefusal, MirrorSetting, MirrorStep, Presence, VolumeClaim, VolumeCommand,
@@ -21,8 +21,8 @@ use crate::responses::error::{ApiError, ApiResult};
 pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let claim = find(api, id)?;
     let state = api.cluster.unrestricted().state();
-    let set = state.mirror_set(&claim);
-    let before = set.setting().unwrap_or_default();
+    let volume = state.volume(&claim);
+    let before = volume.setting().unwrap_or_default();
     let policy = MirrorPolicy {
         every_seconds: number(request, "everySeconds", MirrorPolicy::SECONDS)?
             .unwrap_or(before.policy.every_seconds),
@@ -33,7 +33,7 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest, id: &str) -> 
     if !state
         .agents
         .values()
-        .any(|agent| to.as_ref().is_none_or(|to| *to == agent.id) && set.can_be_on(agent))
+        .any(|agent| to.as_ref().is_none_or(|to| *to == agent.id) && volume.can_be_on(agent))
     {
         return Err(ApiError::conflict(format!(
             "A mirror needs an agent other than {} that is not lost, drained or reserved for another role. Both must run version 0.5 \
@@ -41,8 +41,43 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest, id: &str) -> 
             state.host_of(&claim.agent)
         )));
     }
-    take_step(api, &claim, MirrorStep::Enable(MirrorSetting { policy, to: to.or(before.to) }), StatusCode::OK)
-        .await
+    let setting = MirrorSetting { policy, to: to.or(before.to) };
+    set(api, request, &claim, Some(setting)).await
+}
+
+/// Turns the mirror of a volume on or off, and with `for` also that of later volumes at or below that path.
+async fn set(
+    api: &ApiContext,
+    request: &ApiRequest,
+    claim: &VolumeClaim,
+    setting: Option<MirrorSetting>,
+) -> ApiResult {
+    let path = request.query.get("for").map(|path| path.trim_end_matches('/'));
+    if let Some(path) = path {
+        if !format!("{}/", claim.path()).starts_with(&format!("{path}/")) {
+            return Err(ApiError::unprocessable(format!(
+                "`for` must be {}, or a group that contains it",
+                claim.path()
+            )));
+        }
+        let group = api.cluster.token_group();
+        if !group.is_root() && !group.contains(path) {
+            return Err(ApiError::forbidden(format!("{path}/ is outside of the token's group")));
+        }
+    }
+    let answer = take_step(
+        api,
+        claim,
+        setting.clone().map_or(MirrorStep::Disable, MirrorStep::Enable),
+        StatusCode::OK,
+    )
+    .await?;
+    match path.filter(|_| api.cluster.state().feature_level().since_0_6()) {
+        Some(path) => {
+            take_step(api, claim, MirrorStep::SetDefault(path.to_owned(), setting), StatusCode::OK).await
+        }
+        None => Ok(answer),
+    }
 }
 
 fn number(request: &ApiRequest, name: &str, range: RangeInclusive<u32>) -> ApiResult<Option<u32>> {
@@ -53,15 +88,15 @@ fn number(request: &ApiRequest, name: &str, range: RangeInclusive<u32>) -> ApiRe
 }
 
 /// `DELETE /v1/volumes/{taskId}/mirror`.
-pub(crate) async fn disable(api: &ApiContext, id: &str) -> ApiResult {
-    take_step(api, &*find(api, id)?, MirrorStep::Disable, StatusCode::OK).await
+pub(crate) async fn disable(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    set(api, request, &*find(api, id)?, None).await
 }
 
 /// `POST /v1/volumes/{taskId}/failover`.
 pub(crate) async fn fail_over(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let claim = find(api, id)?;
     let state = api.cluster.unrestricted().state();
-    let set = state.mirror_set(&claim);
+    let set = state.volume(&claim);
     let conflict = |refusal: MirrorRefusal| ApiError::conflict(refusal.to_string());
     let is_away = |agent: &AgentId| {
         api.cluster.observed_conditions().silent_seconds(agent).is_some()

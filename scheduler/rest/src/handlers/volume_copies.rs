@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::VolumeCopyList;
 use axum::http::StatusCode;
 use diagnosis::measured::volume_copies::SetAsideCopy;
-use master::volume_transfers::set_aside;
+use master::volumes::set_aside;
 use state::{Presence, VolumeClaim};
 use views::json::volumes::copy_info;
 
@@ -60,6 +60,12 @@ pub(crate) async fn backup(api: &ApiContext, id: &str) -> ApiResult {
 
 /// `POST /v1/volume-copies/{copyId}/use`.
 pub(crate) async fn use_copy(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    // Scripts may name each of the copies that belong together.
+    let used =
+        set_aside::used_along(api.cluster.unrestricted(), id).filter(|_| request.query.get("for").is_none());
+    if let Some(claim) = used.and_then(|volume| api.cluster.state().volumes.get(&volume).cloned()) {
+        return volumes::describe(api, &claim, StatusCode::OK);
+    }
     let copy = find(api, id)?;
     let (claim, others) = match request.query.get("for") {
         Some(task) => (volumes::find(api, task)?, Vec::new()),

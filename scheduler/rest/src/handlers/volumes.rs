@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use base::ids::{AgentId, TaskId};
-use master::volume_transfers::{self, ServedTransfer};
+use master::volumes::{self, ServedTransfer};
 use spec::task::volumes::VolumeKey;
 use state::{
     Agent, Command, Presence, RefusalReason, VolumeClaim, VolumeCommand, VolumeStep, VolumeTransferKind,
@@ -25,7 +25,7 @@ const MEASURE_PATIENCE: Duration = Duration::from_secs(3);
 /// `GET /v1/volumes`.
 pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     if request.query.flag("measure", false) {
-        volume_transfers::measure(api.cluster.unrestricted(), MEASURE_PATIENCE).await;
+        volumes::measure(api.cluster.unrestricted(), MEASURE_PATIENCE).await;
     }
     Ok(response::ok(&volume_list(&api.cluster.state(), &measurements(api))))
 }
@@ -107,8 +107,8 @@ pub(crate) async fn backup(api: &ApiContext, request: &ApiRequest, id: &str) -> 
         request.query.flag("snapshot", false).then(|| snapshot_budget(api, request, &claim)).transpose()?;
     let transfer = begin(api, &claim, VolumeTransferKind::Backup, None).await?;
     let archive = match budget {
-        Some(millis) => volume_transfers::backup_snapshot(transfer, millis.into()).await?,
-        None => volume_transfers::backup(transfer, !request.query.flag("live", false)).await?,
+        Some(millis) => volumes::backup_snapshot(transfer, millis.into()).await?,
+        None => volumes::backup(transfer, !request.query.flag("live", false)).await?,
     };
     Ok(response::download("application/x-tar", archive))
 }
@@ -151,7 +151,7 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest, id: &str) ->
         None => check_answers(api, &claim.agent)?,
     }
     let transfer = begin(api, &claim, VolumeTransferKind::Restore, to).await?;
-    volume_transfers::restore(transfer, request.take_upload()).await?;
+    volumes::restore(transfer, request.take_upload()).await?;
     describe(api, &claim, StatusCode::OK)
 }
 

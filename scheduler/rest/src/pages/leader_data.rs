@@ -67,7 +67,7 @@ impl LeaderData {
             measured.traffic = traffic(api);
         }
         if *route == PageRoute::Volumes {
-            master::volume_transfers::measure(api.cluster.unrestricted(), LEADER_TIMEOUT / 2).await;
+            master::volumes::measure(api.cluster.unrestricted(), LEADER_TIMEOUT / 2).await;
             measured.volumes = volumes::measurements(api);
         }
         let network = (*route == PageRoute::Network).then(|| {

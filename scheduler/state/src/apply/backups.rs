@@ -29,15 +29,21 @@ impl ApplyContext<'_> {
             BackupCommand::Enable(settings) => {
                 if settings.repository != backups.settings.repository {
                     backups = Backups { recovery: backups.recovery, ..Backups::default() };
-                    backups.request(self.state.backup_subjects());
+                    backups.request(self.state.scheduled_backup_subjects());
                 }
                 backups.settings = *settings;
                 backups.scheduled_at = now;
             }
             BackupCommand::BeginRound => {
-                let mut subjects: BTreeSet<_> = self.state.backup_subjects().collect();
-                backups.records =
-                    backups.records.into_iter().filter(|(subject, _)| subjects.contains(subject)).collect();
+                let existing: BTreeSet<_> = self.state.backup_subjects().collect();
+                let mut subjects: BTreeSet<_> = self.state.scheduled_backup_subjects().collect();
+                backups.records = backups
+                    .records
+                    .into_iter()
+                    .filter(|(subject, record)| {
+                        subjects.contains(subject) || record.requests > 0 && existing.contains(subject)
+                    })
+                    .collect();
                 let pruned_at = backups.record(&BackupSubject::Prune).attempted_at;
                 subjects.retain(|subject| {
                     *subject <= BackupSubject::Cluster || pruned_at.plus_seconds(UPKEEP_SECONDS) <= now

@@ -46,6 +46,7 @@ pub(super) struct PreparedDeploy {
     pub(super) groups: GroupEdits,
     event_group: GroupId,
     apply_set: Option<(Arc<str>, Vec<Arc<str>>)>,
+    is_rollback: bool,
 }
 
 impl PreparedDeploy {
@@ -131,6 +132,7 @@ impl ApplyContext<'_> {
             groups,
             event_group,
             apply_set,
+            is_rollback,
         } = prepared;
         let (id, version) = (deployment.id, deployment.version);
         let replaced = changed.iter().filter(|changed| action_kind(changed).is_some());
@@ -144,7 +146,7 @@ impl ApplyContext<'_> {
             .iter()
             .map(|changed| &changed.app.id)
             .chain(&removed)
-            .for_each(|app| self.keep_backup_exclusions(app));
+            .for_each(|app| self.keep_protection(app, is_rollback));
         let put = changed.iter().map(|changed| (&changed.app.id, Some(&*changed.app)));
         let behind_traefik = self.state.behind_traefik(put.chain(removed.iter().map(|app| (app, None))));
         for changed in changed.iter().filter(|changed| changed.kind != ChangeKind::Unchanged) {
@@ -407,7 +409,7 @@ pub(super) fn prepare_deploy(
     change: ResolvedDeploy,
     token_group: &GroupId,
 ) -> Result<PreparedDeploy, RefusalReason> {
-    let ResolvedDeploy { mut deploy, groups, event_group, apply_set, reverts } = change;
+    let ResolvedDeploy { mut deploy, groups, event_group, apply_set, reverts, is_rollback } = change;
     check_expectations(state, &deploy)?;
     check_kinds(state, &deploy)?;
     let version = state.next_version();
@@ -454,7 +456,17 @@ pub(super) fn prepare_deploy(
         after: Arc::default(),
         pods,
     };
-    Ok(PreparedDeploy { changed, conflicts, remainders, deployment, removed, groups, event_group, apply_set })
+    Ok(PreparedDeploy {
+        changed,
+        conflicts,
+        remainders,
+        deployment,
+        removed,
+        groups,
+        event_group,
+        apply_set,
+        is_rollback,
+    })
 }
 
 fn changed_apps(

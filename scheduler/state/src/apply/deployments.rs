@@ -231,7 +231,12 @@ pub(super) fn reversal(state: &State, reverted: &Deployment, id: DeploymentId) -
         }
     }
     let reverts = Some(reverted.id).filter(|_| state.feature_level().since_0_3());
-    let mut change = ResolvedDeploy { event_group: GroupId::root(), reverts, ..ResolvedDeploy::from(deploy) };
+    let mut change = ResolvedDeploy {
+        event_group: GroupId::root(),
+        reverts,
+        is_rollback: true,
+        ..ResolvedDeploy::from(deploy)
+    };
     change.restore(reverted.groups.iter().cloned());
     change
 }

@@ -136,6 +136,7 @@ impl ApplyContext<'_> {
             .into_iter()
             .any(|job| self.apply_job_command(JobCommand::Remove { job, stops_runs: true }).is_ok())
         {}
+        let _never_refused = self.set_default_mirror(group.as_str(), None);
         let is_own = |owner: &GroupId| group.contains(owner.as_str());
         for (name, secret) in self.state.access.secrets.clone() {
             let is_recent = secret.changed_at.plus_seconds(PREPARATION_SECONDS) >= expiry.since;

@@ -38,6 +38,8 @@ pub(super) struct ResolvedDeploy {
     /// The deployment that the change reverts. It does not go on, also if an app has the restored definition already and tasks
     /// of other definitions are left. `None` while a master is of 0.2, which does not replace these.
     pub(super) reverts: Option<DeploymentId>,
+    /// Whether the apps go back to earlier definitions.
+    pub(super) is_rollback: bool,
 }
 
 impl From<Deploy> for ResolvedDeploy {
@@ -49,7 +51,14 @@ impl From<Deploy> for ResolvedDeploy {
             (Some(app), None) if deploy.kill.is_empty() => GroupId::of_app(app),
             _ => GroupId::root(),
         };
-        Self { deploy, groups: GroupEdits::new(), event_group, apply_set: None, reverts: None }
+        Self {
+            deploy,
+            groups: GroupEdits::new(),
+            event_group,
+            apply_set: None,
+            reverts: None,
+            is_rollback: false,
+        }
     }
 }
 
@@ -128,12 +137,13 @@ pub(super) fn resolve(
     {
         return Err(GroupRefusal::Modified(path).into());
     }
-    let mut change = ResolvedDeploy::from(deploy);
-    if !matches!(request, GroupRequest::Apps | GroupRequest::KeepImages) {
+    let is_rollback = matches!(request, GroupRequest::ReturnApps | GroupRequest::RollBack { .. });
+    let mut change = ResolvedDeploy { is_rollback, ..ResolvedDeploy::from(deploy) };
+    if !matches!(request, GroupRequest::Apps | GroupRequest::KeepImages | GroupRequest::ReturnApps) {
         change.event_group = address.parent().unwrap_or_else(GroupId::root);
     }
     match request {
-        GroupRequest::Apps | GroupRequest::KeepImages => {}
+        GroupRequest::Apps | GroupRequest::KeepImages | GroupRequest::ReturnApps => {}
         GroupRequest::Create(groups) => {
             groups.first().map_or(Ok(()), |group| check_absent(state, &group.id))?;
             change.define(state, groups);

@@ -38,7 +38,6 @@ mod store;
 mod task_endings;
 mod time_repair;
 mod trust;
-mod volume_transfers;
 mod volumes;
 
 pub(crate) use service_ports::service_ports;

@@ -56,6 +56,15 @@ impl Backups {
     }
 }
 
+/// Leaves the snapshots that the cluster of this origin has made, the ones to prefer last. Others may use the same repository.
+pub fn keep_own_backups(snapshots: &mut Vec<BackupSnapshot>, origin: &str) {
+    if !mutants::is_enabled(Mutant::TakeOthersBackups) {
+        snapshots.retain(|snapshot| snapshot.is_of_cluster(origin));
+        // The cluster from which this one was restored may still make backups.
+        snapshots.sort_by_key(|snapshot| snapshot.origin == origin);
+    }
+}
+
 impl State {
     /// Returns the volumes that may have data, also those that have opted out.
     pub fn volumes_with_data(&self) -> impl Iterator<Item = &Arc<VolumeClaim>> {
@@ -71,10 +80,10 @@ impl State {
         let Some(id) = claim.shared_id() else {
             return self.app_of(&claim.task).is_some_and(|entry| !entry.app.backup_exclude.is_empty());
         };
-        let group =
-            id.rsplit_once('/').map(|(group, _)| group).filter(|group| !group.is_empty()).unwrap_or("/");
+        let group = id.rsplit_once('/').map(|(group, _)| group);
+        let apps = self.apps_sharing(claim).into_iter().map(|entry| &entry.app);
         let mut apps =
-            self.apps_in(group).map(|entry| &entry.app).filter(|app| app.mounts_volume(id)).peekable();
+            apps.filter(|app| app.id.as_str().rsplit_once('/').map(|(group, _)| group) == group).peekable();
         match apps.peek() {
             Some(_) => apps.any(|app| app.backup_exclude.iter().any(|name| app.shared_volume_id(name) == id)),
             None => claim.copies.was_excluded,
@@ -90,6 +99,15 @@ impl State {
             .map(|claim| BackupSubject::Volume(claim.key()))
             .chain(dumped.map(|app| BackupSubject::Dump(app.id.clone())))
             .chain([BackupSubject::Cluster, BackupSubject::Check, BackupSubject::Prune])
+    }
+
+    /// Returns the steps that a round asks for. Previews are backed up only on request.
+    pub(crate) fn scheduled_backup_subjects(&self) -> impl Iterator<Item = BackupSubject> {
+        let is_preview = |subject: &BackupSubject| {
+            *subject < BackupSubject::Cluster && self.expiries.keys().any(|group| subject.is_in(group))
+        };
+        self.backup_subjects()
+            .filter(move |subject| !self.feature_level().since_0_6() || !is_preview(subject))
     }
 
     /// Returns the subjects of an app, a job, a shared volume or a group that are `within` a token's group.

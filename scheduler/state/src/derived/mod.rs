@@ -9,8 +9,9 @@ pub(crate) mod routing_table;
 pub(crate) mod store_plan;
 mod table_changes;
 
+pub use backup_plan::keep_own_backups;
 pub use certificate_plan::*;
 pub use cluster_routes::API_ROUTE;
 pub use routing_table::{RouteBackend, RouteStatus, RoutingScope};
 pub use store_plan::{TreeHealth, WantedCopies};
-pub use table_changes::TableChanges;
+pub use table_changes::{TableChanges, changed_keys};

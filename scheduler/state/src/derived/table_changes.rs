@@ -23,7 +23,8 @@ pub struct TableChanges {
     pub concerns_addresses: bool,
 }
 
-fn changed_keys<'a, K: Ord, V: PartialEq>(
+/// Returns the keys whose values differ between two versions of a map, at the cost of the differences.
+pub fn changed_keys<'a, K: Ord, V: PartialEq>(
     before: &'a OrdMap<K, V>,
     now: &'a OrdMap<K, V>,
 ) -> impl Iterator<Item = &'a K> {

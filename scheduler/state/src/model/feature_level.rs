@@ -175,6 +175,15 @@ impl Command {
                 FeatureLevel::LEVEL_17
             }
             Command::Group(GroupCommand::Deploy(change))
+                if change.request == super::GroupRequest::ReturnApps =>
+            {
+                FeatureLevel::LEVEL_18
+            }
+            Command::Volume(VolumeCommand {
+                step: VolumeStep::Mirror(super::MirrorStep::SetDefault(..)),
+                ..
+            }) => FeatureLevel::LEVEL_18,
+            Command::Group(GroupCommand::Deploy(change))
                 if change.release.is_some() || change.request == super::GroupRequest::KeepImages =>
             {
                 FeatureLevel::LEVEL_17

@@ -72,6 +72,8 @@ pub enum GroupRequest {
     Remove { group: GroupId },
     /// As `Apps`, and restarted apps keep their images even if the tags have moved.
     KeepImages,
+    /// Like `Apps`, for definitions that the apps have had before. Their volumes keep their mirrors.
+    ReturnApps,
 }
 
 /// Why a change of groups was refused, in Marathon's words where it has them.

@@ -53,7 +53,6 @@ pub(crate) mod task_inputs;
 pub(crate) mod trust;
 pub(crate) mod versions;
 pub(crate) mod visible;
-pub(crate) mod volume_transfers;
 pub(crate) mod volumes;
 pub(crate) mod working_versions;
 
@@ -110,9 +109,11 @@ pub use task::*;
 pub use task_inputs::{TaskInputs, Unrestored};
 pub use trust::*;
 pub use versions::{KeptVersion, Versions};
-pub use volume_transfers::*;
 pub use volumes::VolumeClaim;
 pub use volumes::mirrors::*;
+pub use volumes::replicas::*;
+pub use volumes::transfers::*;
+pub use volumes::volume::*;
 pub use working_versions::VersionVerdict;
 
 /// Everything the masters agree on.
@@ -174,6 +175,8 @@ pub struct State {
     pub volumes: OrdMap<VolumeKey, Arc<VolumeClaim>>,
     /// The volumes that each agent has to delete. Since 0.5 only a person's command adds to them.
     pub released_volumes: OrdMap<AgentId, OrdSet<VolumeKey>>,
+    /// The mirrors that new volumes begin with, by the path of their group or owner; the root's is empty. It outlives both.
+    pub mirror_defaults: OrdMap<Arc<str>, MirrorSetting>,
     /// The scheduled backups, while they are on. The part that a client sees has all of it, and queries leave out other groups.
     pub backups: Option<Arc<Backups>>,
     /// Running deployments.

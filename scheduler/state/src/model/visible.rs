@@ -90,6 +90,8 @@ impl State {
             ),
             expiries: filtered(visible.expiries, &earlier.expiries, &self.expiries, is_usable),
             apply_sets: filtered(visible.apply_sets, &earlier.apply_sets, &self.apply_sets, is_below),
+            // Only `apply` reads them.
+            mirror_defaults: OrdMap::new(),
             agents: self.agents.clone(),
             jobs: updated(visible.jobs, &earlier.jobs, &self.jobs, |id, entry| {
                 of_job(id).then(|| visible_job(entry, group))

@@ -113,3 +113,24 @@ fn a_pattern_limits_and_shows_its_groups_together() {
     assert!(matches!(test.deploy(two("/pr-2/web")), Outcome::Refused(_)));
     assert!(test.state.visible_in(&group("/pr-*")).apps.keys().eq([&id("/pr-1/web")]));
 }
+
+#[test]
+fn a_preview_is_backed_up_only_on_request_and_does_not_expire_after_a_restore() {
+    let mut test = TestState::new(0);
+    test.run(Command::RegisterAgent { id: None, info: info_with_disk() });
+    release(
+        &mut test,
+        App { id: id("/pr-1/db"), ..resident(json!({"instances": 1})) },
+        Some(Lifetime::Seconds(1000)),
+    );
+    test.start_task("/pr-1/db", 0, 31_000);
+    super::backups::use_backups(&mut test);
+    let is_queued =
+        |test: &TestState| test.state.volumes.values().any(|claim| test.state.is_backup_queued(claim));
+    assert!(test.state.volumes.len() == 1 && !is_queued(&test));
+    test.run(Command::Backup(BackupCommand::Run { name: "/pr-1".into() }));
+    assert!(is_queued(&test));
+
+    test.state.pause_expiries();
+    assert_eq!(test.state.expiries["/pr-1"].count_down(&group("/pr-1"), u64::MAX, deployment(0)), None);
+}

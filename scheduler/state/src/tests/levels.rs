@@ -73,6 +73,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
     }
     if level.since_0_6() {
         super::backups::use_shrinking_and_exclusion(&mut test);
+        super::mirrors::use_lasting_protection(&mut test);
     }
     test
 }

@@ -70,6 +70,64 @@ pub(super) fn use_mirrors(test: &mut TestState) {
     db.mirror(MirrorStep::FailOver(FailoverGround::Request)).unwrap();
 }
 
+/// Gives a group a mirror for its later volumes, and rolls back the release that has asked for one.
+pub(super) fn use_lasting_protection(test: &mut TestState) {
+    let on = test.state.agents.values().find(|agent| agent.supports_mirrors()).unwrap().id.clone();
+    let mut run = |volume: &str, step| {
+        let key = test
+            .state
+            .shared_claim(volume)
+            .map_or_else(|| VolumeKey::first_of_shared(volume), |claim| claim.key());
+        let command = VolumeCommand { volume: key, id: 0, step };
+        assert_eq!(test.run(Command::Volume(command)), Outcome::Done);
+        test.state.shared_claim(volume).unwrap().copies.mirror.setting.is_some()
+    };
+    assert!(!run("/kept/first", VolumeStep::Create { on: on.clone() }));
+    run(
+        "/kept/first",
+        VolumeStep::Mirror(MirrorStep::SetDefault("/kept".to_owned(), Some(MirrorSetting::default()))),
+    );
+    assert!(run("/kept/later", VolumeStep::Create { on: on.clone() }));
+    assert!(!run("/kept-not/later", VolumeStep::Create { on }));
+
+    let document = json!({"id": "/kept/db", "instances": 0, "container": {"docker": {"image": "db"}},
+        "sharedVolumes": [{"name": "first", "target": "/data"}]});
+    let plain = spec::app::create(&document, &spec::validation::features::Features::default()).unwrap();
+    let asking = App { mirror: Some(Default::default()), ..plain.clone() };
+    for (request, is_kept) in [(GroupRequest::Apps, false), (GroupRequest::ReturnApps, true)] {
+        for (app, request) in [(&asking, GroupRequest::Apps), (&plain, request)] {
+            let deploy = Deploy { force: true, ..test.change(vec![app.clone()]) };
+            let change = GroupDeploy {
+                deploy,
+                request,
+                address: base::ids::GroupId::root(),
+                if_match: None,
+                release: None,
+            };
+            test.run(Command::Group(GroupCommand::Deploy(Box::new(change))));
+        }
+        assert_eq!(
+            test.state.shared_claim("/kept/first").unwrap().copies.mirror.kept_policy.is_some(),
+            is_kept
+        );
+    }
+}
+
+#[test]
+fn a_wipe_sets_the_data_aside_while_its_backup_is_queued() {
+    let mut test = TestState::new(0);
+    let db = Mirrored::new(&mut test, false);
+    super::backups::use_backups(db.test);
+    db.test.run(Command::Backup(BackupCommand::Run { name: "/mirrored".into() }));
+    db.test.run(Command::KillTasks {
+        tasks: vec![db.task.clone()],
+        wipe: true,
+        reason: KillReason::Requested,
+    });
+    db.test.report_state(&db.task, TaskState::Killed);
+    assert!(test.state.volumes.is_empty() && test.state.released_volumes.is_empty());
+}
+
 #[test]
 fn the_leader_fails_over_only_after_the_lease_and_within_the_greatest_age() {
     for (seconds, expected) in [(300, Ok(())), (301, Err(MirrorRefusal::TooOld(300).into()))] {

@@ -15,6 +15,8 @@ use crate::lookup;
 
 /// Number of problems that are listed, and of causes.
 const PROBLEMS_MAX: usize = 100;
+/// Number of apps whose leases are listed.
+const LEASES_MAX: usize = 20;
 
 /// Returns how many tasks of a run have to run: one or, with roles, each instance that has not ended with 0.
 fn wanted_tasks(run: &Run) -> usize {
@@ -49,7 +51,7 @@ pub fn all_problems(
         agents: &measured.conditions,
         ingresses: measured.ingresses.as_ref(),
         set_aside: &measured.set_aside,
-        missing_volumes: &measured.missing_volumes,
+        volume_findings: &measured.volume_findings,
         host_addresses: &measured.host_addresses,
         blocked_transfers: &measured.blocked_transfers,
         masters: masters.unwrap_or_default(),
@@ -99,6 +101,13 @@ pub fn cluster_status(
             total: instances + state.runs.values().map(|run| wanted_tasks(run)).sum::<usize>(),
         },
         tasks_silent: Some(silent).filter(|count| *count > 0),
+        lease_seconds: lookup::apps(state)
+            .filter(|entry| entry.app.instances > 0)
+            .filter_map(|entry| {
+                entry.app.stop_after_millis().map(|millis| (entry.app.id.to_string(), millis / 1000))
+            })
+            .take(LEASES_MAX)
+            .collect(),
         backups: super::backups::backup_summary(&super::backups::backup_status(state)),
         apps: lookup::apps(state).count(),
         deployments: state.deployments.len(),

@@ -59,9 +59,9 @@ pub struct MeasuredAgents {
     /// The copies of volumes that are set aside.
     #[serde(default)]
     pub set_aside: Arc<Vec<SetAsideCopy>>,
-    /// The mirrored volumes that their agent lacks.
+    /// What the leader has found out about volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub missing_volumes: Vec<spec::task::volumes::VolumeKey>,
+    pub volume_findings: diagnosis::measured::volume_copies::VolumeFindings,
     /// The agents that others could not connect to.
     #[serde(default)]
     pub blocked_transfers: Vec<diagnosis::measured::blocked_transfer::BlockedTransfer>,
@@ -127,10 +127,10 @@ impl MeasuredAgents {
             volumes: self.volumes.clone(),
             traffic: self.traffic.clone(),
             set_aside: self.set_aside.clone(),
-            missing_volumes: self
-                .missing_volumes
+            volume_findings: self
+                .volume_findings
                 .iter()
-                .filter(|key| state.volumes.contains_key(*key))
+                .filter(|(key, _)| state.volumes.contains_key(key))
                 .cloned()
                 .collect(),
             blocked_transfers: self.blocked_transfers.clone(),

@@ -7,7 +7,7 @@ use base::ids::AgentId;
 use base::time::Timestamp;
 use diagnosis::measured::volume_copies::SetAsideCopy;
 use serde::{Deserialize, Serialize};
-use state::{Presence, State, VolumeClaim};
+use state::{Presence, ReplicaRole, State, VolumeClaim};
 
 use super::texts;
 use crate::lookup::agent_hostname;
@@ -88,7 +88,7 @@ pub fn volume_info(state: &State, claim: &VolumeClaim, measured: VolumeMeasureme
 }
 
 fn mirror_info(state: &State, claim: &VolumeClaim, now: Timestamp) -> Option<MirrorInfo> {
-    let set = state.mirror_set(claim);
+    let set = state.volume(claim);
     let mirror = &claim.copies.mirror;
     let every_seconds = set.setting().map(|setting| setting.policy.every_seconds);
     let copy = mirror.copies().next();
@@ -103,6 +103,10 @@ fn mirror_info(state: &State, claim: &VolumeClaim, now: Timestamp) -> Option<Mir
         every_seconds,
         automatic_failover: set.failover().is_some(),
         together: texts(set.claims[1..].iter().filter_map(VolumeClaim::shared_id)),
+        newer_backup_at: latest
+            .and(set.best_replica(None))
+            .filter(|best| best.role == ReplicaRole::Backup)
+            .and_then(|best| best.at),
         failure: mirror.failure.clone(),
     })
 }

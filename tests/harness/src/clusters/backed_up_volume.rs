@@ -22,7 +22,7 @@ pub struct BackedUpVolume {
     dir: PathBuf,
 }
 
-/// What one restore has taken.
+/// What one restore or backup has taken.
 #[derive(Debug)]
 pub struct RestoreCost {
     /// Of the whole command. Only Gantry's syncs the files.
@@ -110,18 +110,20 @@ impl BackedUpVolume {
         Ok(cost)
     }
 
-    /// Restores them into the volume, and verifies them.
-    pub fn restore_with_gantry(&self) -> anyhow::Result<RestoreCost> {
+    /// Runs `clusterctl backups`, and returns what that has taken.
+    pub fn cost_of(&self, args: &[&str]) -> anyhow::Result<RestoreCost> {
         let process = self.cluster.daemon.pid();
         self.sync()?;
         // Resets the peak.
         fs::write(format!("/proc/{process}/clear_refs"), "5")?;
         let began = Instant::now();
-        self.backups(&["restore", "/db", "--detach"])?;
-        let cost = RestoreCost {
-            seconds: began.elapsed().as_secs_f64(),
-            peak_kib: ProcessMemory::of(process)?.peak,
-        };
+        self.backups(args)?;
+        Ok(RestoreCost { seconds: began.elapsed().as_secs_f64(), peak_kib: ProcessMemory::of(process)?.peak })
+    }
+
+    /// Restores the saved uploads into the volume, and verifies them.
+    pub fn restore_with_gantry(&self) -> anyhow::Result<RestoreCost> {
+        let cost = self.cost_of(&["restore", "/db", "--detach"])?;
         self.cluster.wait_until_running("/db", 1)?;
         self.verify_and_remove(&self.find("data/uploads")?)?;
         Ok(cost)

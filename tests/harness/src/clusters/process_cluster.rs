@@ -25,6 +25,8 @@ pub struct ProcessCluster {
     pub first_port: u16,
     /// The Docker socket that the agents use, if not the default one.
     pub engine: Option<PathBuf>,
+    /// The `clusterctl` that runs from now on, if not that of this build.
+    pub program: Option<PathBuf>,
     /// Further arguments of the master.
     pub master_args: Vec<String>,
     /// Further arguments of every agent.
@@ -39,6 +41,7 @@ impl ProcessCluster {
             at: MasterAddresses::free()?,
             first_port: task_ports(),
             engine: None,
+            program: None,
             master_args: Vec::new(),
             agent_args: Vec::new(),
         })
@@ -61,7 +64,7 @@ impl ProcessCluster {
 
     /// Returns a `clusterctl` command with these arguments against this cluster.
     pub fn clusterctl(&self, args: &[&str]) -> anyhow::Result<Command> {
-        let mut command = Command::new(programs_dir()?.join("clusterctl"));
+        let mut command = Command::new(self.program.clone().unwrap_or(programs_dir()?.join("clusterctl")));
         command.args(args).env("CLUSTERCTL_MASTER", format!("http://{}", self.at.http));
         if let Some(engine) = &self.engine {
             command.env("DOCKER_HOST", format!("unix://{}", engine.display()));

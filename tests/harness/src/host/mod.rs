@@ -6,6 +6,7 @@ pub mod debian;
 pub mod docker;
 pub mod engine_relay;
 pub mod last_release;
+pub mod loop_disk;
 pub mod net_namespace;
 pub mod packages;
 pub mod process_memory;

@@ -9,7 +9,7 @@ use base::time::Timestamp;
 use spec::app::App;
 use spec::app::devices::DeviceId;
 use spec::task::runtime::RuntimeKind;
-use spec::task::volumes::VolumeKey;
+use spec::task::volumes::{SharedCopy, VolumeKey};
 
 use super::{AgentMachine, AgentProcessEvent, ContainerEvent, MACHINE_CAPACITY};
 use crate::event_bus::EventBus;
@@ -46,6 +46,7 @@ pub struct SimContainer {
     pub devices: Vec<DeviceId>,
     /// The key of its persistent volumes, if it has any.
     pub volumes: VolumeKey,
+    pub(super) shared_volumes: Vec<SharedCopy>,
     pub(super) stubborn: bool,
     /// Whether the container started after the agent that launched it had been killed. Then the next agent may remove the
     /// container and launch the task again.
@@ -73,6 +74,7 @@ impl SimContainer {
             host_ports,
             devices,
             volumes,
+            shared_volumes: Vec::new(),
             stubborn: false,
             started_late: false,
             started_at: None,
@@ -80,6 +82,14 @@ impl SimContainer {
             memory_kills: 0,
             crashes_left: 0,
         }
+    }
+
+    /// Returns the copies of volumes that it writes to.
+    pub(crate) fn mounted(&self) -> impl Iterator<Item = &VolumeKey> {
+        self.shared_volumes
+            .iter()
+            .map(|copy| &copy.key)
+            .chain(self.app.has_persistent_volumes().then_some(&self.volumes))
     }
 
     pub(super) fn power_off(&mut self, _now: Millis) {
@@ -182,10 +192,10 @@ impl AgentMachine {
         bus.record(self.place(), format_args!("{task} runs"));
         bus.stats.tasks_started += 1;
         if let Some(volumes) = volumes {
-            let is_there = self.disk.volumes.contains(&volumes);
+            let is_there = self.disk.copies.contains_key(&volumes);
             bus.checks.check_data(bus.now, self.number, task, &volumes, is_there);
-            self.disk.volumes.insert(volumes);
         }
+        self.mount_volumes(task, bus);
         bus.checks.check_start(bus.now, self.number, self.boots, task);
         bus.checks.check_running(bus.now, self.number, &self.containers, &MACHINE_CAPACITY);
         if is_init {

@@ -90,17 +90,17 @@ impl AgentMachine {
     pub fn can_send_volumes(&self, volumes: &VolumeKey, instance: &InstanceId) -> bool {
         let is_unused =
             self.process.as_ref().is_some_and(|process| !process.core.may_write_to(volumes, instance));
-        is_unused && self.disk.volumes.contains(volumes)
+        is_unused && self.disk.copies.contains_key(volumes)
     }
 
     /// Writes a copy of volumes to the disk.
     pub fn receive_volumes(&mut self, volumes: VolumeKey) {
-        self.disk.volumes.insert(volumes);
+        self.copy_mut(&volumes);
     }
 
     fn remove_volumes(&mut self, volumes: Vec<VolumeKey>, bus: &mut EventBus) {
         bus.checks.check_removal(bus.now, self.number, &volumes);
-        self.disk.volumes.retain(|key| !volumes.contains(key));
+        self.disk.wiped.extend(volumes.iter().filter_map(|key| self.disk.copies.remove(key)));
         if let Some(process) = &mut self.process {
             process.leader.on_volumes_removed(volumes);
         }
@@ -140,7 +140,7 @@ impl AgentMachine {
     fn start_task(&mut self, request: LaunchRequest, bus: &mut EventBus) {
         let volumes = request.volume_key();
         bus.checks.check_peers(bus.now, &request);
-        let LaunchRequest { task, runtime, app, host_ports, devices, .. } = request;
+        let LaunchRequest { task, runtime, app, host_ports, devices, shared_volumes, .. } = request;
         bus.record(self.place(), format_args!("launches {task}"));
         bus.checks.check_launch(bus.now, self.number, self.boots, &task);
         let launch = self.serial();
@@ -158,7 +158,19 @@ impl AgentMachine {
             let event = AgentProcessEvent::LaunchFails { task, launch, is_unavailable };
             return self.schedule_event(created, event, bus);
         }
-        self.pending(&task, SimContainer::created(runtime, app, host_ports, devices, volumes));
+        let mut container = SimContainer::created(runtime, app, host_ports, devices, volumes);
+        container.shared_volumes = shared_volumes;
+        if container
+            .mounted()
+            .any(|key| self.disk.copies.get(key).is_some_and(|copy| copy.is_lost || copy.label.is_superseded))
+        {
+            return self.schedule_event(
+                created,
+                AgentProcessEvent::LaunchFails { task, launch, is_unavailable: false },
+                bus,
+            );
+        }
+        self.pending(&task, container);
         let event = AgentProcessEvent::CreateContainer { task: task.clone(), launch };
         self.schedule_event(created, event, bus);
         let started = created + bus.between(5, 400);
@@ -222,6 +234,9 @@ impl AgentMachine {
         let now = self.now(bus);
         let isolated_since = self.contact.isolated_since(bus.elapsed(), now);
         let isolated_millis = isolated_since.map_or(0, |since| now.millis_since(since));
+        if self.conditions.is_disk_dead {
+            bus.checks.note_unfenced_kill(task);
+        }
         bus.checks.check_kill(bus.now, agent, task, process.core.fence(), isolated_millis);
     }
 

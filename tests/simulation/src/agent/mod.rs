@@ -4,6 +4,7 @@
 
 mod connection;
 mod containers;
+pub(crate) mod copies;
 mod effects;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -80,7 +81,9 @@ pub enum AgentProcessEvent {
 struct AgentDisk {
     identity: AgentIdentity,
     checkpoints: BTreeMap<TaskId, TaskCheckpoint>,
-    volumes: BTreeSet<VolumeKey>,
+    copies: BTreeMap<VolumeKey, copies::ModelCopy>,
+    /// The copies that the agent has deleted on request, until the checks have seen them.
+    wiped: Vec<copies::ModelCopy>,
 }
 
 /// Probabilities of container faults, in thousandths.

@@ -121,6 +121,13 @@ impl Checks {
         });
     }
 
+    /// Notes a task that an agent with a dead disk ends. It cannot save the fence of that order, so the latest state has to agree.
+    pub fn note_unfenced_kill(&mut self, task: &TaskId) {
+        if self.latest_state().tasks.get(task).is_none_or(|task| !task.keeps_running()) {
+            self.unfenced.insert(task.clone());
+        }
+    }
+
     /// Checks a task that an agent ends (I10): the state at the index of the leader's fence must not want it
     /// to run there, unless the agent has had no leader for so long that the task ends because of that, or the task is
     /// best-effort and memory was short.
@@ -142,7 +149,9 @@ impl Checks {
             // SIGKILL may follow when the agent has a leader again.
             self.isolated.insert(task.clone());
         }
-        self.require(self.isolated.contains(task) || self.evictable.contains(task), now, "I10", || {
+        let has_reason =
+            [&self.isolated, &self.evictable, &self.unfenced].iter().any(|tasks| tasks.contains(task));
+        self.require(has_reason, now, "I10", || {
             format!("{task} is ended on {agent}, and the state at index {} wants it to run", fence.index)
         });
     }

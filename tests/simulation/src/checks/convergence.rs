@@ -126,7 +126,7 @@ fn runs(state: &State) -> Option<String> {
 
 /// Returns whether a deployment goes on only if a person decides: no client does so any more. The deployment may also wait for
 /// another one that needs the decision.
-fn needs_decision(state: &State, deployment: &Deployment) -> bool {
+pub(crate) fn needs_decision(state: &State, deployment: &Deployment) -> bool {
     let awaited = deployment.awaited().and_then(|id| state.deployments.get(&id));
     if let Some(awaited) = awaited.filter(|_| !deployment.is_stopped()) {
         return needs_decision(state, awaited);

@@ -23,6 +23,9 @@ impl Checks {
     /// Updates the expected definitions by the accepted changes of an entry.
     pub(super) fn record_changes(&mut self, now: Millis, entry: &ObservedEntry) {
         for (command, outcome) in entry.batch.commands.iter().zip(&entry.outcomes) {
+            if let Some((_, seen)) = self.awaited.as_mut().filter(|(awaited, _)| awaited == command) {
+                seen.get_or_insert_with(|| outcome.clone());
+            }
             let Outcome::Deployed { id, version } = outcome else { continue };
             self.accept(now, *id, entry.applied.index, *version);
             if let Command::FromClient(request) = command {
@@ -32,12 +35,24 @@ impl Checks {
                 Command::Deploy(deploy) => {
                     for put in &deploy.put {
                         let app = &put.app.0;
-                        self.expected.insert(app.id.clone(), ExpectedApp::of(app));
+                        let mut expected = ExpectedApp::of(app);
+                        // A release keeps the size that the autoscaler has chosen.
+                        if let Some((bounds, before)) = app.autoscale.zip(self.expected.get(&app.id)) {
+                            expected.instances =
+                                before.instances.map(|count| count.clamp(bounds.min, bounds.max));
+                        }
+                        self.expected.insert(app.id.clone(), expected);
                     }
                     deploy.remove.iter().for_each(|app| drop(self.expected.remove(app)));
                 }
                 Command::RevertDeployment { .. } => self.record_revert(entry, *version),
                 Command::Group(GroupCommand::Deploy(change)) => self.record_group_change(change),
+                Command::Group(GroupCommand::CountDown { group, .. }) => {
+                    self.expected.retain(|app, _| !group.contains(app.as_str()))
+                }
+                Command::Autoscale { app, decision, .. } => {
+                    self.expected.get_mut(app).into_iter().for_each(|app| app.instances = Some(decision.to));
+                }
                 _ => {}
             }
             self.keep_version(*version);

@@ -37,6 +37,7 @@ impl Checks {
             }
             GroupRequest::Apps
             | GroupRequest::KeepImages
+            | GroupRequest::ReturnApps
             | GroupRequest::Create(_)
             | GroupRequest::Apply { .. } => {}
         }
@@ -44,6 +45,7 @@ impl Checks {
             let app = &put.app.0;
             self.expected.insert(app.id.clone(), ExpectedApp::of(app));
         }
+        change.deploy.remove.iter().for_each(|app| drop(self.expected.remove(app)));
     }
 
     /// Keeps the expected definitions of a version of the root, for a later return to it.

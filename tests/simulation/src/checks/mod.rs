@@ -110,9 +110,13 @@ pub struct Checks {
     came_up: BTreeMap<TaskId, (usize, StartNumber)>,
     /// Tasks that their agents have ended because they had no leader.
     isolated: BTreeSet<TaskId>,
+    /// The tasks that were rightly ended on a dead disk.
+    unfenced: BTreeSet<TaskId>,
     /// Best-effort tasks whose machines were short of memory.
     evictable: BTreeSet<TaskId>,
     runs: ObservedRuns,
+    /// The command that a workload waits for, and its outcome once any master has applied it.
+    pub(crate) awaited: Option<(state::Command, Option<Outcome>)>,
     /// The latest index at which all names of a zone were checked, and that zone with serial 0.
     checked_zone: Option<(u64, Zone)>,
 }
@@ -123,12 +127,17 @@ impl Checks {
         self.failure.get_or_insert(InvariantFailure { at, invariant, text });
     }
 
+    /// Returns the state after the last entry that any master has applied.
+    pub(crate) fn latest_state(&self) -> State {
+        self.history.last_key_value().map(|(_, entry)| entry.after.clone()).unwrap_or_default()
+    }
+
     /// Returns the first failure.
     pub fn failure(&self) -> Option<&InvariantFailure> {
         self.failure.as_ref()
     }
 
-    fn require(
+    pub(crate) fn require(
         &mut self,
         holds: bool,
         at: Millis,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use base::ids::TaskId;
 use spec::task::volumes::VolumeKey;
-use state::{Command, JobCommand, State};
+use state::{Command, JobCommand, State, VolumeCommand, VolumeStep};
 
 use super::Checks;
 use crate::agent::{ContainerState, SimContainer};
@@ -78,6 +78,7 @@ impl Checks {
                     | Command::RevertDeployment { .. }
                     | Command::ForgetAgent { .. }
                     | Command::Job(JobCommand::Remove { .. })
+                    | Command::Volume(VolumeCommand { step: VolumeStep::Delete, .. })
             )
         };
         if entry.batch.commands.iter().any(is_request) {

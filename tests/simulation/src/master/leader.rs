@@ -12,6 +12,7 @@ use master::agent_sessions::{assignments, master_addresses};
 use planner::control::{ControlLoop, ControlSettings, NextAction, PrePullRequest};
 use spec::job::Schedule;
 use spec::wire::{ResourceUsage, StreamError, Usage};
+use state::agent_condition::{AgentCondition, AgentConditions, ObservedConditions};
 use state::{
     Agent, Command, Event as News, Goal, JobCommand, KillReason, Presence, Scheduling, SchedulingChange, Task,
 };
@@ -44,6 +45,7 @@ pub(super) struct LeaderState {
     /// When agents were last heard in the sessions that have ended since the last check.
     pub(super) ended_sessions: BTreeMap<AgentId, Instant>,
     pub(super) known_agents: KnownAgents,
+    conditions: Arc<AgentConditions>,
 }
 
 impl MasterProcess {
@@ -79,6 +81,7 @@ impl MasterProcess {
             sessions: BTreeMap::new(),
             ended_sessions: BTreeMap::new(),
             known_agents: KnownAgents::new(bus.now),
+            conditions: Arc::default(),
         });
         if state.cluster_id.is_nil() {
             let cluster_id = bus.uuid();
@@ -222,6 +225,21 @@ impl MasterProcess {
         self.leader_state.is_some()
     }
 
+    /// Whether this master leads, and has a session with an agent.
+    pub(crate) fn has_session(&self, agent: &AgentId) -> bool {
+        self.leader_state.as_ref().is_some_and(|leader| leader.sessions.contains_key(agent))
+    }
+
+    /// Returns what this leader knows of its agents. Its times count from the start of the process, as in the product.
+    pub(crate) fn observed_conditions(&self, bus: &EventBus) -> ObservedConditions {
+        let known = self.leader_state.iter().flat_map(|leader| leader.conditions.iter());
+        let conditions = known.map(|(agent, found)| {
+            let silent_since = found.silent_since.map(|since| since.saturating_sub(self.started_at));
+            (agent.clone(), Arc::new(AgentCondition { silent_since, ..AgentCondition::clone(found) }))
+        });
+        ObservedConditions::new(Arc::new(conditions.collect()), bus.elapsed() - self.started_at)
+    }
+
     /// Proposes a command whose outcome nobody waits for.
     pub fn propose_own(&mut self, command: Command, bus: &mut EventBus) {
         self.propose(CommandSource::NoReply, command, bus);
@@ -333,7 +351,8 @@ impl MasterProcess {
         let verdict = leader.failure_detector.check(&state, &sessions, bus.elapsed(), AGENT_TIMEOUT);
         bus.checks.check_losses(bus.now, &state, &verdict.lost, &leader.known_agents);
         let names = verdict.name_commands();
-        let has_changed = leader.control_loop.on_conditions(&Arc::new(verdict.conditions));
+        leader.conditions = Arc::new(verdict.conditions);
+        let has_changed = leader.control_loop.on_conditions(&leader.conditions);
         let to_close: Vec<u64> =
             verdict.must_reregister.iter().filter_map(|agent| leader.sessions.get(agent)).copied().collect();
         for conn in to_close {

@@ -85,7 +85,7 @@ impl MasterProcess {
             && self.raft_requests.is_empty()
     }
 
-    pub(super) fn time(&mut self, bus: &EventBus) -> Timestamp {
+    pub(crate) fn time(&mut self, bus: &EventBus) -> Timestamp {
         self.clock.read(bus.instant(), bus.wall(self.offset))
     }
 

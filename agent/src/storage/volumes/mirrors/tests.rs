@@ -1,5 +1,6 @@
 //! Tests of what a mirror contains after transfers that break off, crash or come late.
 
+use blobs::ScanMode;
 use tempfile::TempDir;
 
 use super::*;
@@ -18,7 +19,13 @@ fn receive<'a>(volumes: &'a Volumes, files: &[(&str, &str)], lost: usize) -> io:
     let mut blocks = Vec::new();
     blobs::send_blocks(&blobs::needed_blocks(&scan.tree, Some(&old)), &mut &scan, &mut blocks)?;
     let mut journal = volumes.begin_journal()?;
-    journal.add(&key(), old.id(), &scan.tree.encode(), &mut &blocks[..blocks.len() - lost])?;
+    let bytes = SentManifest::difference(&old.encode(), &scan.tree.encode())?;
+    journal.add(
+        &key(),
+        old.id(),
+        SentManifest { bytes, is_difference: true },
+        &mut &blocks[..blocks.len() - lost],
+    )?;
     Ok(journal)
 }
 
@@ -107,4 +114,13 @@ fn a_full_comparison_finds_damage_and_the_next_snapshot_repairs_it() {
     }
     receive(&volumes, &[("a", "old a"), ("b", "old b")], 0).unwrap().commit().unwrap();
     assert_eq!(promoted(&volumes), ["old a", "old b"]);
+}
+
+#[test]
+fn a_manifest_travels_at_the_size_of_its_changes() {
+    let old = Vec::from_iter(std::iter::repeat_with(|| fastrand::u8(..)).take(5 << 20));
+    let new = [&old[..1000], b"a new file", &old[1000..4 << 20], &old[(4 << 20) + 99..]].concat();
+    let bytes = SentManifest::difference(&old, &new).unwrap();
+    assert!(bytes.len() < 5_000, "{}", bytes.len());
+    assert!(SentManifest { bytes, is_difference: true }.whole(&old).unwrap() == new);
 }

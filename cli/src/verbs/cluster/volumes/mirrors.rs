@@ -44,6 +44,12 @@ fn all_named<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<Vec<&'
     if found.is_empty() { Ok(vec![choose(volumes, name)?]) } else { Ok(found) }
 }
 
+/// Returns the path whose later volumes get the same setting: the group that was named, or else the volume's own.
+fn scope_of(volume: &VolumeInfo, name: &str) -> String {
+    let named = format!("/{}/", name.trim_matches('/')).replace("//", "/");
+    if volume.owner.starts_with(&named) { named } else { volume.owner.clone() }
+}
+
 pub(super) async fn mirror(master: &MasterClient, output: Output, args: MirrorArgs) -> anyhow::Result<()> {
     let all = master.get::<VolumeList>("/v1/volumes").await?.volumes;
     let volumes = all_named(&all, &args.name)?;
@@ -62,7 +68,8 @@ pub(super) async fn mirror(master: &MasterClient, output: Output, args: MirrorAr
     let mut covered = BTreeSet::new();
     for volume in &volumes {
         if !covered.contains(&volume.owner) {
-            let path = format!("{}/mirror?{}", path_of(volume), query.join("&"));
+            let scope = format!("for={}", url_segment(&scope_of(volume, &args.name)));
+            let path = format!("{}/mirror?{}", path_of(volume), [&query[..], &[scope]].concat().join("&"));
             let answer: VolumeInfo =
                 master.call(method.clone(), &path, None).await.with_context(|| name_of(volume))?;
             covered.extend(answer.mirror.into_iter().flat_map(|mirror| mirror.together));
@@ -123,10 +130,12 @@ pub(super) async fn fail_over(
         bail!("{} has no complete mirror; `clusterctl volumes` lists any other copy", name_of(&volume));
     };
     let names = [&[name_of(&volume)], &together[..]].concat().join(", ");
-    let loss = format!(
+    let mut loss = format!(
         "{names}: the mirror on {host} is {age} s old. A failover loses the writes since {at}, which stay on {}",
         volume.host
     );
+    let newer = volume.mirror.as_ref().and_then(|mirror| mirror.newer_backup_at);
+    loss.extend(newer.map(|at| format!(". The backup of {at} is newer: if the machine is gone, `clusterctl status` shows how to restore it")));
     match output {
         Output::Json if args.dry_run => print_json(&master.get::<Value>(&path_of(&volume)).await?)?,
         Output::Json => terminal::print_error(&loss),

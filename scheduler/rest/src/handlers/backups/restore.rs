@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use base::ids::AgentId;
-use master::scheduled_backups::RemoteRepository;
+use master::volumes::backups::RemoteRepository;
 use spec::app::SharedVolume;
 use spec::backups::{BackupSnapshot, BackupSubject};
 use spec::task::volumes::VolumeKey;
@@ -88,11 +88,9 @@ async fn choose_together(
     let (state, origin) = (api.cluster.state(), repository.origin());
     snapshots.retain(|snapshot| {
         matches!(&snapshot.subject, BackupSubject::Volume(key) if key.shared_id().is_some())
-            && snapshot.is_of_cluster(&origin)
             && at.is_none_or(|at| snapshot.at <= at)
     });
-    // The cluster from which this one was restored may still make backups.
-    snapshots.sort_by_key(|snapshot| snapshot.origin == origin);
+    state::keep_own_backups(&mut snapshots, &origin);
     let when = at.map(|at| format!(" from {at} or earlier")).unwrap_or_default();
     let has_backup = |claim: &VolumeClaim| state.whole_backup(claim, &[], &snapshots).is_some();
     let (saved, unsaved): (Vec<_>, Vec<_>) = claims.iter().partition(|claim| has_backup(claim));

@@ -86,9 +86,11 @@ pub(super) static ROUTES: &[Route] = &[
                 Field("everySeconds", Integer, "Time between two snapshots; at first 60."),
                 Field("maxPauseMillis", Integer, "How long a snapshot may freeze the tasks; at first 2,000."),
                 Field("to", Text, "The id of the agent that is preferred for the mirror."),
+                Field("for", Text, "The volume's owner, or a group that contains it. Later volumes there get the same mirror."),
             ]),
         change("DELETE", Barrier, Measured, &[], "Stops mirroring, and sets the mirror aside.",
-            |call| Box::pin(mirrors::disable(call.api, call.id))).returns::<api::VolumeInfo>(),
+            |call| Box::pin(mirrors::disable(call.api, call.request, call.id))).returns::<api::VolumeInfo>()
+            .query(&[Field("for", Text, "The volume's owner, or a group that contains it. Later volumes there get no mirror.")]),
     ]),
     Route::new(Volumes, "/v1/volumes/{taskId}/failover", OF_TASK, &[
         change("POST", Barrier, Measured, &[], "Begins to go on with the mirror, without the writes since its last snapshot.",

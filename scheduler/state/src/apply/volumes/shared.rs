@@ -58,7 +58,7 @@ impl ApplyContext<'_> {
             keeps_data: false,
             index: 0,
             job_key: Some(Arc::new(key)),
-            copies: VolumeCopies::default(),
+            copies: VolumeCopies { mirror: self.state.default_mirror(id), ..VolumeCopies::default() },
         });
     }
 
@@ -80,23 +80,6 @@ impl ApplyContext<'_> {
             } else {
                 self.release_volumes(&claim.key(), Disposal::SetAside);
             }
-        }
-    }
-
-    /// Notes in the shared volumes of an app that is about to change or go whether they are left out of backups.
-    pub(in crate::apply) fn keep_backup_exclusions(&mut self, app: &AppId) {
-        if self.state.volumes.is_empty()
-            || !self.state.feature_level().since_0_6()
-            || mutants::is_enabled(mutants::Mutant::ForgetExclusion)
-        {
-            return;
-        }
-        let claims = self.state.app(app).into_iter().flat_map(|entry| self.state.shared_claims(&entry.app));
-        let outdated =
-            claims.filter(|claim| claim.copies.was_excluded != self.state.is_excluded_from_backups(claim));
-        for mut claim in outdated.map(|claim| VolumeClaim::clone(claim)).collect::<Vec<_>>() {
-            claim.copies.was_excluded = !claim.copies.was_excluded;
-            self.replace_claim(claim);
         }
     }
 

@@ -169,6 +169,7 @@ pub(super) struct GroupsRecord {
     pub(super) last_run_number: u64,
     /// Number of records of usage, which come before this one.
     pub(super) accounts: usize,
+    pub(super) mirror_defaults: Vec<(Arc<str>, crate::MirrorSetting)>,
 }
 
 base::tagged_fields!(GroupsRecord {
@@ -178,6 +179,7 @@ base::tagged_fields!(GroupsRecord {
     4 queue_counters = QueueCounters::default();
     5 last_run_number = 0;
     6 accounts = 0;
+    7 mirror_defaults = Vec::new();
 });
 
 pub(super) struct RootChangeRecord {
@@ -644,6 +646,7 @@ impl GroupsRecord {
             queue_counters: state.queue_counters,
             last_run_number: state.last_run_number,
             accounts: if format.since_0_5() { state.usage.len() } else { 0 },
+            mirror_defaults: state.mirror_defaults.clone().into_iter().collect(),
         }
     }
 }

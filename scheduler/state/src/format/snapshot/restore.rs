@@ -74,6 +74,7 @@ impl StateRestorer {
                 queue_counters,
                 last_run_number,
                 accounts,
+                mirror_defaults,
             }) => {
                 if accounts != self.state.usage.len() {
                     return Err(SnapshotError::Truncated);
@@ -84,6 +85,7 @@ impl StateRestorer {
                 let entry = |group: Group| (group.id.clone(), Arc::new(group));
                 self.state.groups = groups.into_iter().map(entry).collect();
                 self.state.apply_sets = apply_sets.into_iter().collect();
+                self.state.mirror_defaults = mirror_defaults.into_iter().collect();
             }
             SnapshotRecord::Volumes(record) => {
                 self.volumes_left = record.following;

@@ -4,20 +4,16 @@
 //! volumes. A task on a silent agent leaves the state when its lease is over, or when a person says that its machine is off. One that
 //! is given up in another way may still run, and the claim remembers that.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-
 use base::ids::{AgentId, AppId, TaskId};
 use base::limits::FORMER_VOLUME_COPIES_MAX;
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::app::{App, FailoverPolicy, MirrorPolicy};
+use spec::app::MirrorPolicy;
 use spec::task::volumes::VolumeKey;
-use spec::wire::RestartStage;
 
 use super::VolumeClaim;
 use crate::feasibility::speaks;
-use crate::model::{Agent, FormerCopy, Presence, State, Task, VolumeCopy, VolumeRefusal, VolumeTransferKind};
+use crate::model::{Agent, FormerCopy, VolumeCopy};
 
 /// The first version of the protocol with snapshots.
 const MIRRORS_SINCE: u16 = 10;
@@ -37,6 +33,8 @@ pub struct Mirror {
     pub stray_since: Option<Timestamp>,
     /// The writes that the last failover has left behind: from its snapshot to its switch.
     pub lost_period: Option<[Timestamp; 2]>,
+    /// What an app had asked for until it was rolled back. It holds until an app asks again, or a person ends the mirror.
+    pub kept_policy: Option<MirrorPolicy>,
 }
 
 base::tagged_fields!(Mirror {
@@ -46,6 +44,7 @@ base::tagged_fields!(Mirror {
     4 failure = None;
     5 stray_since = None;
     6 lost_period = None;
+    7 kept_policy = None;
 });
 base::serde_as_tagged_fields!(Mirror);
 
@@ -71,7 +70,7 @@ pub struct MirrorSnapshot {
     pub pause_millis: u64,
 }
 
-/// A change of the mirrors of a [`MirrorSet`].
+/// A change of the mirrors of a [`Volume`](crate::Volume).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MirrorStep {
     /// Asks for mirrors.
@@ -86,6 +85,8 @@ pub enum MirrorStep {
     Fail(String),
     /// Begins a failover, and holds the volumes.
     FailOver(FailoverGround),
+    /// Sets what new volumes at or below this path begin with, in place of earlier settings there.
+    SetDefault(String, Option<MirrorSetting>),
 }
 
 /// Who has decided on a failover.
@@ -119,6 +120,10 @@ pub enum MirrorRefusal {
     TooOld(u32),
     #[error("An earlier switch to the mirror has failed")]
     Attempted,
+    #[error(
+        "{0} groups and volumes have a setting for their mirrors already: use `--off` for those that are gone"
+    )]
+    TooManyDefaults(usize),
 }
 
 impl Mirror {
@@ -175,210 +180,5 @@ impl Agent {
     /// Whether it takes snapshots and keeps mirrors.
     pub fn supports_mirrors(&self) -> bool {
         speaks(&self.info.version, MIRRORS_SINCE)
-    }
-}
-
-/// Volumes that apps connect. Their mirrors are on one agent and of one instant, and they fail over together.
-#[derive(Clone, Debug)]
-pub struct MirrorSet<'a> {
-    state: &'a State,
-    /// At least one. The first stands for all in commands.
-    pub claims: Vec<VolumeClaim>,
-    apps: BTreeMap<&'a AppId, &'a Arc<App>>,
-}
-
-impl State {
-    /// Whether a task has run with the volumes, or a restore has filled them.
-    pub fn has_written(&self, claim: &VolumeClaim) -> bool {
-        claim.has_data || self.tasks.get(&claim.task).is_some_and(|task| task.started_at.is_some())
-    }
-
-    /// Returns this claim, and those with data that are connected to it.
-    pub fn mirror_set(&self, claim: &VolumeClaim) -> MirrorSet<'_> {
-        let mut claims = self.transferred_together(claim, VolumeTransferKind::Move);
-        claims.extend(self.left_together(claim).cloned());
-        claims.retain(|other| other.has_data || other.task == claim.task);
-        let own = self.app_of(&claim.task).filter(|_| claim.job_key.is_none());
-        let entries = claims.iter().flat_map(|claim| self.apps_sharing(claim)).chain(own);
-        MirrorSet { state: self, apps: entries.map(|entry| (&entry.app.id, &entry.app)).collect(), claims }
-    }
-
-    /// Returns the other volumes that share the mirror of this one, if no app mounts any of them. So a project that is down keeps
-    /// mirrors of one instant.
-    fn left_together<'a>(&'a self, claim: &'a VolumeClaim) -> impl Iterator<Item = &'a VolumeClaim> {
-        let is_left = move |other: &VolumeClaim| {
-            other.agent == claim.agent
-                && other.copies.mirror.target == claim.copies.mirror.target
-                && !other.is_released
-                && self.apps_sharing(other).is_empty()
-        };
-        let has_mirror = claim.copies.mirror.target.is_some() && self.feature_level().since_0_6();
-        let path =
-            claim.shared_id().filter(|_| has_mirror && is_left(claim)).and_then(|id| id.rsplit_once('/'));
-        let group = path.into_iter().flat_map(|(group, _)| self.shared_claims_in(group));
-        group.map(|other| &**other).filter(move |other| other.task != claim.task && is_left(other))
-    }
-
-    /// Returns the sets with data that have a mirror or should have one.
-    pub fn mirror_sets(&self) -> Vec<MirrorSet<'_>> {
-        if self.volumes.is_empty() {
-            return Vec::new();
-        }
-        let apps = self.apps.values().map(|entry| &entry.app).filter(|app| asks_for_mirror(app));
-        let asked = apps.flat_map(|app| self.volume_claims(&app.id).chain(self.shared_claims(app)));
-        let known = self.volumes.values().filter(|claim| claim.copies.mirror != Mirror::default());
-        let mut seen = BTreeSet::new();
-        let mut sets = Vec::new();
-        for claim in known.chain(asked).filter(|claim| self.has_written(claim) && !claim.is_released) {
-            if !seen.contains(&claim.task) {
-                let set = self.mirror_set(claim);
-                seen.extend(set.claims.iter().map(|claim| claim.task.clone()));
-                sets.push(set);
-            }
-        }
-        sets
-    }
-
-    /// Returns the mirror from which a move of the volumes can start.
-    pub fn mirror_for_move(&self, claim: &VolumeClaim) -> Option<VolumeCopy> {
-        let copy = claim.copies.mirror.target.as_ref()?;
-        let is_current = |mirror: &Mirror| {
-            mirror.target.as_ref() == Some(copy)
-                && mirror.complete_copy() == Some(copy)
-                && mirror.failure.is_none()
-        };
-        let moved = self.transferred_together(claim, VolumeTransferKind::Move);
-        moved.iter().all(|claim| is_current(&claim.copies.mirror)).then(|| copy.clone())
-    }
-
-    /// Returns the volumes of an agent that can fail over, one for each set.
-    pub fn mirrored_on(&self, agent: &AgentId) -> Vec<TaskId> {
-        let sets = self
-            .mirror_sets()
-            .into_iter()
-            .filter(|set| set.first().agent == *agent && set.snapshot().is_ok());
-        sets.map(|set| set.first().task.clone()).collect()
-    }
-
-    /// Returns the host name of an agent, or its id if it is forgotten.
-    pub fn host_of(&self, agent: &AgentId) -> String {
-        self.agents.get(agent).map_or_else(|| agent.to_string(), |agent| agent.info.hostname.clone())
-    }
-}
-
-fn asks_for_mirror(app: &App) -> bool {
-    app.mirror.is_some() || app.failover.is_some()
-}
-
-impl MirrorSet<'_> {
-    /// Returns the claim that stands for the set.
-    pub fn first(&self) -> &VolumeClaim {
-        &self.claims[0]
-    }
-
-    /// Returns the mirror of each claim.
-    pub fn mirrors(&self) -> impl Iterator<Item = &Mirror> {
-        self.claims.iter().map(|claim| &claim.copies.mirror)
-    }
-
-    /// Returns the tasks, once for each of their volumes.
-    pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.claims.iter().flat_map(|claim| self.state.tasks_with_volumes(claim))
-    }
-
-    /// Returns the apps that mount the volumes.
-    pub fn apps(&self) -> impl Iterator<Item = &Arc<App>> {
-        self.apps.values().copied()
-    }
-
-    /// Whether the tasks have stopped, and nothing is about to start them again.
-    pub fn is_at_rest(&self) -> bool {
-        match self.tasks().next() {
-            Some(_) => self.tasks().all(|task| task.restart_stage() == RestartStage::Stopped),
-            None => !self.is_wanted(),
-        }
-    }
-
-    /// Whether an app is to run with the volumes where they are.
-    fn is_wanted(&self) -> bool {
-        let is_drained = self.state.agents.get(&self.first().agent).is_some_and(|agent| agent.is_draining());
-        !is_drained && self.apps.values().any(|app| app.instances > self.first().index)
-    }
-
-    /// Returns an app whose definition asks for the mirrors.
-    pub fn asking_app(&self) -> Option<&AppId> {
-        self.apps.values().find(|app| asks_for_mirror(app)).map(|app| &app.id)
-    }
-
-    /// Returns how the mirrors are to be kept; `None` if nobody wants them.
-    pub fn setting(&self) -> Option<MirrorSetting> {
-        self.mirrors().find_map(|mirror| mirror.setting.clone()).or_else(|| {
-            let policy = self.apps.values().filter_map(|app| app.mirror).min().unwrap_or_default();
-            self.asking_app().map(|_| MirrorSetting { policy, to: None })
-        })
-    }
-
-    /// Returns the most cautious values of the apps that ask for automatic failover.
-    pub fn failover(&self) -> Option<FailoverPolicy> {
-        self.apps.values().filter_map(|app| app.failover).reduce(|one, other| FailoverPolicy {
-            lease_seconds: one.lease_seconds.max(other.lease_seconds),
-            max_age_seconds: one.max_age_seconds.min(other.max_age_seconds),
-        })
-    }
-
-    /// Returns the oldest snapshot, if all volumes have one on the same agent.
-    pub fn snapshot(&self) -> Result<&MirrorSnapshot, MirrorRefusal> {
-        let missing = |claim: &VolumeClaim| MirrorRefusal::NoSnapshot(claim.key().owner_id().to_owned());
-        let mut oldest = self.first().copies.mirror.latest.as_ref().ok_or_else(|| missing(self.first()))?;
-        for claim in &self.claims {
-            let own = claim.copies.mirror.latest.as_ref().filter(|own| own.copy.agent == oldest.copy.agent);
-            oldest = std::cmp::min_by_key(oldest, own.ok_or_else(|| missing(claim))?, |one| one.taken_at);
-        }
-        Ok(oldest)
-    }
-
-    /// Whether an agent may keep the mirrors. One with a role keeps only data of that role's machines or apps.
-    pub fn can_be_on(&self, agent: &Agent) -> bool {
-        let Some(source) = self.state.agents.get(&self.first().agent) else { return false };
-        let is_open = agent.info.role.is_empty() || agent.info.role == source.info.role;
-        agent.id != source.id
-            && agent.presence == Presence::NotLost
-            && !agent.is_draining()
-            && agent.supports_mirrors()
-            && source.supports_mirrors()
-            && (is_open || self.check_fit(agent).is_ok())
-    }
-
-    /// Checks that the apps could run on an agent.
-    pub fn check_fit(&self, agent: &Agent) -> Result<(), VolumeRefusal> {
-        let mut fits = self.claims.iter().filter_map(|claim| self.state.fit_of_claim(claim));
-        fits.try_for_each(|fit| fit(agent))
-            .map_err(|reason| VolumeRefusal::DoesNotFit { host: agent.info.hostname.clone(), reason })
-    }
-
-    /// Checks that every task that may run on the machine stops by itself when that is cut off.
-    pub fn check_leases(&self) -> Result<(), MirrorRefusal> {
-        let has_stray = self.mirrors().any(|mirror| mirror.stray_since.is_some());
-        match has_stray || self.tasks().any(|task| task.app.failover.is_none()) {
-            true => Err(MirrorRefusal::MayStillRun(self.state.host_of(&self.first().agent))),
-            false => Ok(()),
-        }
-    }
-
-    /// Checks that the leader may fail over by itself at `now`, once the leases are over.
-    pub fn check_automatic(&self, now: Timestamp) -> Result<(), VolumeRefusal> {
-        // Tasks that a person has stopped are no reason to lose writes.
-        let policy = self.failover().filter(|_| self.is_wanted()).ok_or(MirrorRefusal::NotWanted)?;
-        if let Some(app) = self.apps.values().find(|app| app.failover.is_none()) {
-            return Err(MirrorRefusal::NoLease(app.id.clone()).into());
-        }
-        let snapshot = self.snapshot()?;
-        if now > snapshot.taken_at.plus_seconds(u64::from(policy.max_age_seconds)) {
-            return Err(MirrorRefusal::TooOld(policy.max_age_seconds).into());
-        }
-        if self.mirrors().any(|mirror| mirror.target.is_none()) {
-            return Err(MirrorRefusal::Attempted.into());
-        }
-        self.check_fit(self.state.agent_not_lost(&snapshot.copy.agent)?)
     }
 }

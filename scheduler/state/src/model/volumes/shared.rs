@@ -199,6 +199,8 @@ impl State {
         if claim.shared_id().is_none()
             || claim.transfer_target().is_none()
             || !self.feature_level().since_0_5()
+            || mutants::is_enabled(mutants::Mutant::SwitchApart)
+                && claim.copies.transfer.as_ref().is_some_and(|it| it.kind == VolumeTransferKind::Restore)
         {
             return vec![claim.clone()];
         }

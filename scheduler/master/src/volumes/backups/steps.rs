@@ -1,0 +1,142 @@
+//! Takes one step of a round of backups, and records its result.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use base::ids::{AgentId, GroupId};
+use spec::backups::BackupSubject;
+use state::{BackupCommand, BackupResult, Backups, Command, Condition, State};
+use system::clock;
+use tokio::time::sleep;
+use transfer::{BackupAction, ClusterParts, TransferError, TransferResult};
+
+use super::repository::{KEYS_PURPOSE, RemoteRepository, cluster_keys, refused};
+use crate::backup::{self, BackupHeader};
+use crate::context::MasterContext;
+
+/// Time between two attempts to record a result.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+pub(in crate::volumes) async fn take(
+    cluster: &Arc<MasterContext>,
+    subjects: &[BackupSubject],
+) -> TransferResult<()> {
+    let backups = cluster.state().backups.clone().ok_or_else(|| refused("backups are off"))?;
+    let began_at = clock::now();
+    let attempt = async {
+        let repository = RemoteRepository::of(cluster, &backups.settings)?;
+        let (agent, action, body) = prepare(&repository, &backups, subjects).await?;
+        repository.follow::<Vec<u64>>(&agent, action, body, &cluster.volumes.backup_bytes).await
+    };
+    let sizes = attempt.await;
+    cluster.volumes.backup_bytes.store(0, Ordering::Relaxed);
+    for (at, subject) in subjects.iter().cloned().enumerate() {
+        let result = match &sizes {
+            Ok(sizes) => {
+                BackupResult::Succeeded { began_at, bytes: sizes.get(at).copied().unwrap_or_default() }
+            }
+            Err(error) => BackupResult::Failed {
+                reason: error.to_string(),
+                is_damage: matches!(error, TransferError::Conflict(_)),
+            },
+        };
+        let served = backups.record(&subject).requests;
+        let finish = BackupCommand::Finish {
+            repository: backups.settings.repository.clone(),
+            subject,
+            served,
+            result,
+        };
+        // Without its record the step would be repeated, and freeze tasks each time.
+        while cluster.propose(Command::Backup(finish.clone())).await.is_err() {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+    fully_saved(&cluster.state(), subjects).iter().for_each(|name| cluster.notifier.backup_succeeded(name));
+    sizes.map(drop)
+}
+
+/// Returns the owners of these subjects, and the apps that mount them, if none of their backups waits or has failed.
+fn fully_saved(state: &State, subjects: &[BackupSubject]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for subject in subjects.iter().filter(|subject| **subject <= BackupSubject::Cluster) {
+        names.insert(subject.name().to_owned());
+        if let Some(claim) = state.shared_claim(subject.name()) {
+            names.extend(state.apps_sharing(claim).iter().map(|entry| entry.app.id.to_string()));
+        }
+    }
+    let is_saved = |subject: &BackupSubject| {
+        let record = state.backups.as_ref().map(|backups| backups.record(subject));
+        record.is_some_and(|record| {
+            record.failure.is_none() && (record.requests == 0 || *subject > BackupSubject::Cluster)
+        })
+    };
+    names.retain(|name| state.named_backup_subjects(name, &GroupId::root()).iter().all(is_saved));
+    names
+}
+
+/// Returns the call of a step, with its agent and its body.
+async fn prepare(
+    repository: &RemoteRepository,
+    backups: &Backups,
+    subjects: &[BackupSubject],
+) -> TransferResult<(AgentId, BackupAction, Vec<u8>)> {
+    let state = repository.cluster.state();
+    Ok(match subjects {
+        [BackupSubject::Dump(app)] => {
+            let command = state.app(app).and_then(|entry| entry.app.backup_dump.clone());
+            let running = state.tasks_of(app).filter(|task| task.condition == Condition::Running);
+            let task = running.min_by_key(|task| {
+                (!task.is_serving(), task.identity.as_ref().map(|identity| identity.index))
+            });
+            let (task, command) = task.zip(command).ok_or_else(|| refused("the app has no running task"))?;
+            (
+                task.agent.clone(),
+                BackupAction::SaveDump { app: app.clone(), task: task.id.clone() },
+                command.into_bytes(),
+            )
+        }
+        [BackupSubject::Cluster] => (
+            repository.reaching_worker().await?,
+            BackupAction::SaveCluster,
+            cluster_body(repository, state).await?,
+        ),
+        [BackupSubject::Check] => (
+            repository.reaching_worker().await?,
+            BackupAction::Check { reads_all: backups.reads_all },
+            Vec::new(),
+        ),
+        [BackupSubject::Prune] => {
+            (repository.reaching_worker().await?, BackupAction::Prune(backups.settings.retention), Vec::new())
+        }
+        _ => {
+            let claims = subjects.iter().map(|subject| match subject {
+                BackupSubject::Volume(key) => state.volumes.get(key),
+                _ => None,
+            });
+            let claims: Vec<_> =
+                claims.collect::<Option<_>>().ok_or_else(|| refused("a volume was removed"))?;
+            let volumes =
+                claims.iter().map(|claim| (claim.key(), claim.directory(claim.copies.number))).collect();
+            let pause_millis_max = backups.settings.pause_millis_max;
+            (claims[0].agent.clone(), BackupAction::SaveVolumes { volumes, pause_millis_max }, Vec::new())
+        }
+    })
+}
+
+async fn cluster_body(repository: &RemoteRepository, state: Arc<State>) -> TransferResult<Vec<u8>> {
+    let keys = postcard::to_stdvec(&cluster_keys(&repository.cluster)?).map_err(refused)?;
+    let sealed_keys = repository.secrets.password_key.seal(KEYS_PURPOSE, &keys);
+    // Results and checkpoints are replaced while a backup reads them.
+    let uploads = state.store.trees.iter().filter(|(_, record)| record.saved.is_none());
+    let parts = ClusterParts { sealed_keys, uploads: uploads.map(|(key, _)| key.clone()).collect() };
+    let header = BackupHeader::of(&state, repository.cluster.current_leadership().term, clock::now());
+    let encoding = tokio::task::spawn_blocking(move || {
+        let mut body = format!("{}\n", serde_json::json!(parts)).into_bytes();
+        backup::write(&header, backup::without_keys(&state).snapshot()).for_each(|part| body.extend(part));
+        body
+    });
+    encoding.await.map_err(refused)
+}

@@ -1,0 +1,41 @@
+//! One pass over a copy of volumes, which sends what differs on another agent.
+
+use base::ids::InstanceId;
+use spec::task::volumes::VolumeKey;
+use state::feasibility::speaks;
+use transfer::{AgentCall, TransferBody, TransferResult, VolumeAction, VolumeCall};
+
+use crate::context::Pipe;
+
+/// The first version of the protocol with compressed blocks.
+const COMPRESSION_SINCE: u16 = 11;
+
+/// Makes `target` equal to `source`: exactly if `is_last`, and otherwise as far as a task that writes allows. Both agents check that
+/// the instance `stopped` has no task.
+pub(super) async fn copy_volumes(
+    pipe: &Pipe<'_>,
+    source: VolumeKey,
+    target: VolumeKey,
+    stopped: Option<InstanceId>,
+    is_last: bool,
+) -> TransferResult<()> {
+    let call = |directory: &VolumeKey, action| {
+        AgentCall::Volume(VolumeCall { directory: directory.clone(), stopped: stopped.clone(), action })
+    };
+    let pass = fastrand::u64(..);
+    let compare = call(&target, VolumeAction::Compare { pass });
+    let needed = pipe.run(call(&source, VolumeAction::Scan), TransferBody::default(), compare).await?;
+    let (read, write) = match compresses(pipe) {
+        true => (VolumeAction::ReadCompressed, VolumeAction::WriteCompressed { pass, is_last }),
+        false => (VolumeAction::ReadBlocks, VolumeAction::WriteBlocks { pass, is_last }),
+    };
+    pipe.run(call(&source, read), needed, call(&target, write)).await.map(drop)
+}
+
+/// Whether both ends know compressed blocks.
+pub(super) fn compresses(pipe: &Pipe<'_>) -> bool {
+    let state = pipe.cluster.state();
+    [pipe.from, pipe.to]
+        .iter()
+        .all(|id| state.agents.get(*id).is_some_and(|agent| speaks(&agent.info.version, COMPRESSION_SINCE)))
+}
