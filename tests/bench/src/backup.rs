@@ -15,11 +15,15 @@ use crate::{measured_programs, median};
 const FILE_MEGABYTES: usize = 8;
 /// Of the master and the agent together, for a restore of any size.
 const RESTORE_MIB_MAX: u64 = 512;
+/// The same for a backup of many files, in MB.
+const BACKUP_MEGABYTES_MAX: u64 = 300;
 
 #[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
 enum Case {
     Backup,
     Restore,
+    /// The memory for a backup of many files. It runs only if it is named.
+    Files,
 }
 
 /// Options of `cargo xtask bench backup`.
@@ -34,6 +38,9 @@ pub struct BackupBenchArgs {
     /// Number of files to restore, at 100 ms a request. Each has 400 kB that do not compress.
     #[arg(long, default_value_t = 5000)]
     files: usize,
+    /// Number of small files in the volume of the case `files`.
+    #[arg(long, default_value_t = 2_000_000)]
+    small_files: usize,
     /// Number of rounds; the result is the median.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -46,6 +53,7 @@ pub fn run(options: &BackupBenchArgs) -> anyhow::Result<std::process::ExitCode> 
         let scratch = tempfile::Builder::new().prefix("gantry-bench-").tempdir_in("/var/tmp")?;
         let (what, goal, ratios) = match case {
             Case::Backup => ("a first backup", 0.8, measure_backups(options, scratch.path())?),
+            Case::Files => return measure_memory(options, scratch.path()),
             Case::Restore => ("a restore", 1.0, measure_restores(options, scratch.path())?),
         };
         let ratio = median(ratios);
@@ -101,4 +109,21 @@ fn measure_restores(options: &BackupBenchArgs, dir: &Path) -> anyhow::Result<Vec
         ratios.push(restic.seconds / gantry.seconds);
     }
     Ok(ratios)
+}
+
+fn measure_memory(options: &BackupBenchArgs, dir: &Path) -> anyhow::Result<std::process::ExitCode> {
+    let volume = BackedUpVolume::start(&measured_programs(), dir, 10)?;
+    crate::mirror::write_small_files(&volume.find("data")?, 0..options.small_files)?;
+    let mut peak = 0;
+    for which in ["first", "second"] {
+        let cost = volume.cost_of(&["run", "/db"])?;
+        let megabytes = cost.peak_kib * 1024 / 1_000_000;
+        println!(
+            "{which} backup of {} files: {:.0} s, {megabytes} MB (goal: {BACKUP_MEGABYTES_MAX})",
+            options.small_files, cost.seconds
+        );
+        peak = peak.max(megabytes);
+    }
+    ensure!(peak <= BACKUP_MEGABYTES_MAX, "the goal is missed");
+    Ok(std::process::ExitCode::SUCCESS)
 }

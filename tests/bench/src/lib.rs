@@ -91,7 +91,7 @@ pub enum BenchCommand {
     Forward(forward::ForwardBenchArgs),
     /// First backup of a volume to an S3 server, and a restore of small files, compared with restic.
     Backup(backup::BackupBenchArgs),
-    /// The pause and the lost transactions of a PostgreSQL with a mirror, on ext4 and XFS.
+    /// What mirrors cost: the pause, the bytes, the lost transactions of a PostgreSQL, and processor time.
     Mirror(mirror::MirrorBenchArgs),
     /// Disk space and time of a job array with read-only files, compared with one without them.
     Files(files::FilesBenchArgs),
@@ -112,7 +112,10 @@ const PACKAGES: [&str; 3] = ["clusterctl", "bench", "hello"];
 pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
     match bench {
         BenchCommand::Place(options) => place::run(options),
-        // It only waits for other programs.
+        // These only wait for other programs.
+        BenchCommand::Mirror(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
+            measure(mirror::run(options))
+        }
         BenchCommand::Backup(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
             backup::run(options)
         }
