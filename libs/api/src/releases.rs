@@ -61,9 +61,6 @@ described_objects! {
         pub apps: Vec<String>,
         /// The apps that were added since, and are removed.
         pub removed: Vec<String>,
-        /// The apps that lose their automatic failover. Their volumes stay mirrored.
-        #[serde(skip_serializing_if = "Vec::is_empty")]
-        pub without_failover: Vec<String>,
     }
 
     /// What has become of a value that was offered for a secret. If all are false, the secret had that value already.

@@ -114,17 +114,12 @@ pub async fn roll_back(
     let to = release.map(|release| format!("&to={}", url_segment(&release))).unwrap_or_default();
     // A release describes the whole group, so it supersedes any deployment of it.
     let path = format!("{}?force=true{to}{}", releases_path(group), query(&ReleaseArgs::default(), None));
-    let GroupRollback { version, deployment_id, release, apps, removed, without_failover } =
+    let GroupRollback { version, deployment_id, release, apps, removed } =
         master.call(Method::POST, &path, None).await?;
     terminal::print_error(&format!(
         "{group} rolls back to release {release}; volumes, writable folders and secrets stay as they are"
     ));
     removed.iter().for_each(|app| terminal::print_error(&format!("{app} was added since, and is removed")));
-    for app in without_failover {
-        terminal::print_error(&format!(
-            "warning: {app} had no automatic failover then, and loses it. Its volumes stay mirrored"
-        ));
-    }
     let answer = DeploymentResult { version, deployment_id };
     wait_for_deployment(
         master,

@@ -121,46 +121,8 @@ pub async fn plan(
         let revision: u64 = revisions.sum();
         app.labels.extend((revision > 0).then(|| (EDITS_LABEL.to_owned(), revision.to_string())));
     }
-    for warning in renamed_volumes(deployed, translation, &existing, &taken_over) {
-        terminal::print_error(&format!("warning: {warning}"));
-    }
     note_ties(translation);
     Ok(DataPlan { taken_over, folders })
-}
-
-/// Describes the mounts whose data is swapped for a volume that does not exist yet, as when a volume is renamed in the file.
-fn renamed_volumes(
-    deployed: &DeployedProject,
-    translation: &Translation,
-    existing: &BTreeMap<String, VolumeInfo>,
-    taken_over: &[(String, String)],
-) -> Vec<String> {
-    let is_empty = |mount: &&SharedMount| {
-        !mount.per_instance
-            && !existing.contains_key(&mount.name)
-            && !translation.storage.folders.contains_key(&mount.name)
-            && taken_over.iter().all(|(name, _)| *name != mount.name)
-    };
-    let mut warnings = Vec::new();
-    for (service, app) in &translation.apps {
-        let Some(before) = deployed.services.iter().find(|before| before["id"] == *app.id) else { continue };
-        for mount in app.shared_volumes.iter().filter(is_empty) {
-            let earlier = before["sharedVolumes"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .find(|earlier| earlier["target"] == *mount.target);
-            let name = earlier.and_then(|earlier| earlier["name"].as_str());
-            warnings.extend(name.and_then(|name| existing.get(name)).map(|old| {
-                format!(
-                    "{service} gets the new, empty volume {} at {}. Its data stays in {}: if you have only renamed the volume, give it \
-                     its old name again",
-                    mount.name, mount.target, old.owner
-                )
-            }));
-        }
-    }
-    warnings
 }
 
 /// Whether one of the selected services mounts a volume.

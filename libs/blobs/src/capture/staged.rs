@@ -107,10 +107,14 @@ impl StagedFile {
         admit: Admit<'_>,
     ) -> io::Result<u64> {
         let (copy, length) = (self.open()?, file.metadata()?.len());
-        if self.blocks.is_empty() {
+        // ext4 writes a file to the disk when it is closed after a cut to 0 bytes, even if it was empty, and each cut waits for
+        // the journal. Either would lengthen the pause.
+        if self.blocks.is_empty() && copy.metadata()?.len() > 0 {
             copy.set_len(0)?;
         }
-        copy.set_len(length)?;
+        if copy.metadata()?.len() != length {
+            copy.set_len(length)?;
+        }
         let count = length.div_ceil(BLOCK_BYTES) as usize;
         self.blocks.truncate(count);
         if let Some(cut) = self.blocks.last_mut().filter(|last| length < self.length && last.known.is_none())
