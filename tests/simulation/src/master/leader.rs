@@ -273,7 +273,9 @@ impl MasterProcess {
             let tasks: Vec<TaskId> = waiting.map(|task| task.id.clone()).collect();
             let has_volumes = state.released_volumes.contains_key(&agent.id)
                 || state.volumes.values().any(|claim| claim.agent == agent.id);
-            let kept = state.tasks_on(&agent.id).filter(|task| task.app.per_agent);
+            let kept = state
+                .tasks_on(&agent.id)
+                .filter(|task| task.app.per_agent || !task.app.shared_volumes.is_empty());
             let kept: Vec<TaskId> = kept.map(|task| task.id.clone()).collect();
             let command = if !kept.is_empty() {
                 Command::Expunge { tasks: kept }

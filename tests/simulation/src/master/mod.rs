@@ -118,6 +118,8 @@ enum SnapshotInProgress {
 
 /// A log entry in flight.
 struct ProposedEntry {
+    /// Whether it sets the time back, which an entry with the time from before would undo.
+    is_barrier: bool,
     askers: Vec<CommandSource>,
     until: Millis,
 }

@@ -139,6 +139,10 @@ impl MasterProcess {
         self.wake(bus);
     }
 
+    fn may_propose(&self) -> bool {
+        self.in_flight.len() < IN_FLIGHT_MAX && !self.in_flight.values().any(|entry| entry.is_barrier)
+    }
+
     /// Batches queued commands into log entries, and refuses those that no entry can hold, as the proposer does.
     fn batch_commands(&mut self, bus: &mut EventBus) -> Vec<Proposal> {
         if self.commands.is_empty() && self.held_command.is_none() {
@@ -146,7 +150,7 @@ impl MasterProcess {
         }
         let (mut proposals, mut refused) = (Vec::new(), Vec::new());
         let level = self.state().feature_level();
-        while self.in_flight.len() < IN_FLIGHT_MAX
+        while self.may_propose()
             && let Some(first) = self.held_command.take().or_else(|| self.commands.pop_front())
         {
             // The checks compare the states right before and after a repair of the time.
@@ -167,7 +171,10 @@ impl MasterProcess {
             let askers = batch.accepted.into_iter().map(|pending| pending.asker).collect();
             let ticket = self.next_ticket;
             self.next_ticket += 1;
-            self.in_flight.insert(ticket, ProposedEntry { askers, until: bus.now + millis(COMMIT_TIMEOUT) });
+            self.in_flight.insert(
+                ticket,
+                ProposedEntry { askers, until: bus.now + millis(COMMIT_TIMEOUT), is_barrier: is_alone },
+            );
             proposals.push(Proposal { ticket, entries: vec![entry] });
         }
         if !refused.is_empty() {
@@ -199,7 +206,7 @@ impl MasterProcess {
         if !settled.is_empty() {
             bus.after(delay, self.event(MasterEvent::CommandOutcomes(settled)));
         }
-        if !self.commands.is_empty() && self.in_flight.len() < IN_FLIGHT_MAX {
+        if (!self.commands.is_empty() || self.held_command.is_some()) && self.may_propose() {
             self.wake(bus);
         }
     }
