@@ -208,6 +208,13 @@ fn reconcile_task(
     silence_millis: u64,
     cx: &mut TaskContext<'_>,
 ) {
+    let is_unstarted =
+        observed.as_ref().map_or(task.started_at.is_none(), |it| matches!(it.status, RunStatus::Created));
+    let has_data = task.id().app().is_some() && task.app.as_ref().is_some_and(|app| app.has_local_data());
+    if has_machine_restarted && is_unstarted && has_data {
+        // Its volumes may have failed over while the machine was off, which only a leader knows.
+        return task.lost("The machine was restarted before it had started", cx);
+    }
     match observed {
         Some(observed) => match &observed.status {
             RunStatus::Running => task.on_running(observed, cx),

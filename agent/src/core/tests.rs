@@ -765,6 +765,17 @@ fn the_tasks_of_apps_are_lost_with_their_machine_and_do_not_fail() {
 }
 
 #[test]
+fn a_launch_with_volumes_is_not_begun_anew_after_a_restart_of_the_machine() {
+    let app = app_of(json!({"sharedVolumes": [{"name": "data", "target": "/data"}]}));
+    let effects = core().apply_assignments(wants(fence(1, 1), false, app, &[1], &[]), at(0)).unwrap();
+    let mut after = core();
+    after.on_machine_restart();
+    after.restore(kept_records(effects), at(50));
+    after.reconcile_tasks(RuntimeKind::Docker, vec![], at(60));
+    assert_eq!(after.all_reports().0[0].state, TaskState::Gone);
+}
+
+#[test]
 fn an_interrupted_launch_is_begun_anew_after_cleaning_up() {
     let mut before = core();
     let effects =

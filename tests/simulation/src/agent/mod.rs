@@ -114,6 +114,8 @@ pub struct AgentMachine {
     pub on: bool,
     /// How often the machine was booted.
     pub boots: StartNumber,
+    /// The boot during which the agent last ran.
+    last_agent_boot: StartNumber,
     /// How often the agent was started.
     pub starts: StartNumber,
     /// Probabilities of container faults.
@@ -202,6 +204,7 @@ impl AgentMachine {
             masters: Vec::new(),
             on: false,
             boots: 0,
+            last_agent_boot: 0,
             starts: 0,
             container_faults: ContainerFaults::default(),
             conditions: MachineConditions::default(),
@@ -408,7 +411,10 @@ impl AgentMachine {
         self.disk_hangs = false;
         self.starts += 1;
         bus.record(self.place(), format_args!("agent process started, start {}", self.starts));
-        let core = Core::new(self.disk.identity.checkpoint, runtimes(), self.info.capacity);
+        let mut core = Core::new(self.disk.identity.checkpoint, runtimes(), self.info.capacity);
+        if std::mem::replace(&mut self.last_agent_boot, self.boots) != self.boots {
+            core.on_machine_restart();
+        }
         let identity = AgentIdentity { checkpoint: core.checkpoint(), ..self.disk.identity.clone() };
         self.process = Some(AgentProcess {
             number: self.number,

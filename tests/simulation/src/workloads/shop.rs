@@ -250,7 +250,7 @@ impl World<'_> {
     }
 
     pub(super) fn lose_directory(&mut self, claim: &VolumeClaim) {
-        if self.primary(claim).is_some() && claim.copies.transfer.is_none() {
+        if self.primary(claim).is_some() && claim.copies.transfer.is_none() && !claim.is_released {
             self.note(&format!("loses the directory of {}", claim.key()));
             let copy = self
                 .machine_mut(&claim.agent)

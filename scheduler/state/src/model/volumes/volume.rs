@@ -50,13 +50,17 @@ impl State {
     /// Returns the other volumes that share the mirror of this one, if no app mounts any of them. So a project that is down keeps
     /// mirrors of one instant.
     fn left_together<'a>(&'a self, claim: &'a VolumeClaim) -> impl Iterator<Item = &'a VolumeClaim> {
-        let is_left = move |other: &VolumeClaim| {
+        // A failed transfer takes the target from all of them, and leaves their last snapshot.
+        let mirror = |claim: &'a VolumeClaim| {
+            claim.copies.mirror.complete_copy().or(claim.copies.mirror.target.as_ref())
+        };
+        let is_left = move |other: &'a VolumeClaim| {
             other.agent == claim.agent
-                && other.copies.mirror.target == claim.copies.mirror.target
+                && mirror(other) == mirror(claim)
                 && !other.is_released
                 && self.apps_sharing(other).is_empty()
         };
-        let has_mirror = claim.copies.mirror.target.is_some() && self.feature_level().since_0_6();
+        let has_mirror = mirror(claim).is_some() && self.feature_level().since_0_6();
         let path =
             claim.shared_id().filter(|_| has_mirror && is_left(claim)).and_then(|id| id.rsplit_once('/'));
         let group = path.into_iter().flat_map(|(group, _)| self.shared_claims_in(group));
