@@ -80,7 +80,18 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
     fs::write(cluster.path("compose.yaml"), PROJECT.replace("IMAGE", &image.0).replace("seen:", "renamed:"))?;
     let planned =
         cluster.clusterctl(&["compose", "up", "--plan"])?.current_dir(cluster.dir.path()).output()?;
-    assert!(String::from_utf8_lossy(&planned.stderr).contains("Its data stays in /shop/seen"), "{planned:?}");
+    assert!(String::from_utf8_lossy(&planned.stderr).contains("That stays in /shop/seen"), "{planned:?}");
     fs::write(cluster.path("compose.yaml"), PROJECT.replace("IMAGE", &image.0))?;
+    run("compose down -v")?;
+
+    assert!(run("backups list /shop")?.contains("/shop/wal"));
+    let refusal = run("backups restore /shop").unwrap_err().to_string();
+    assert!(refusal.contains("compose up"), "{refusal}");
+    let said =
+        String::from_utf8(cluster.clusterctl(&["backups", "restore", "/shop/data"])?.output()?.stderr)?;
+    run(said.split('`').find_map(|part| part.strip_prefix("clusterctl ")).context(said.clone())?)?;
+    run("compose up")?;
+    assert_eq!(content()?, "oldold");
+    assert!(run("backups list /shop/db")?.contains("/shop/wal"));
     run("compose down -v").map(drop)
 }

@@ -1,4 +1,5 @@
 //! What a change would collide with, or take away from others.
 
+pub mod data_warnings;
 pub mod deployment_conflicts;
 pub mod removal_warnings;

@@ -54,9 +54,9 @@ fn strain_text(strain: SnapshotStrain) -> String {
         SnapshotLimit::Pause { millis, millis_max } => (
             format!("has paused its tasks for {millis} of at most {millis_max} ms"),
             if strain.is_backup {
-                "Raise `--max-pause` of `clusterctl backups enable`"
+                "Raise the backups' `--max-pause`"
             } else {
-                "Raise `--max-pause` of `clusterctl volumes mirror`"
+                "Raise the mirror's `--max-pause`"
             },
         ),
         SnapshotLimit::Space { bytes, free_bytes } => (

@@ -247,7 +247,7 @@ pub enum ProblemReason {
     FormerCopy { copy: String, host: String, written_at: Timestamp, others: usize },
     #[error(
         "no task has its data on {host}, last written at {written_at}, as after a removal or a restore of the cluster{}; to do: \
-         `clusterctl volumes use {copy}` puts it in the place of the current data, and `clusterctl volumes remove {copy}` deletes it",
+         if neither the current data nor a backup is newer, `clusterctl volumes use {copy}` puts it in the place of that data, and `clusterctl volumes remove {copy}` deletes it",
         more_copies(*.others)
     )]
     UnknownCopy { copy: String, host: String, written_at: Timestamp, others: usize },

@@ -9,11 +9,13 @@ use std::sync::atomic::Ordering;
 use api::{BackupChange, BackupInfo, BackupList, BackupStatus};
 use axum::http::StatusCode;
 use base::ids::AgentId;
+use base::ids::GroupId;
 use base::limits::{BUCKET_CA_BYTES_MAX, MIRROR_PAUSE_MILLIS_MAX};
 use base::time::Timestamp;
 use master::volumes::backups::{self, RemoteRepository};
 use spec::backups::{BackupSnapshot, BackupSubject, BackupTarget, DUMP_FILE};
 use spec::job::cron::Cron;
+use spec::task::volumes::VolumeKey;
 use state::{BackupCommand, BackupSettings, Backups, Command, State, VolumeClaim, short_task};
 use views::json::backups::{backup_info, backup_status, subject_info};
 
@@ -187,27 +189,31 @@ fn named_volumes<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<VolumeClaim>> 
     }
 }
 
-/// Returns the repository, and those of its snapshots that the client may see and has named.
-async fn named_snapshots(
-    api: &ApiContext,
-    name: Option<&str>,
-) -> ApiResult<(RemoteRepository, Vec<BackupSnapshot>)> {
+/// Returns the repository, and those of its snapshots that the client may see.
+async fn visible_snapshots(api: &ApiContext) -> ApiResult<(RemoteRepository, Vec<BackupSnapshot>)> {
     let repository = RemoteRepository::of(api.cluster.unrestricted(), &settings(api)?)?;
     let mut snapshots = repository.snapshots().await?;
     let group = api.cluster.token_group();
     snapshots.retain(|snapshot| snapshot.subject.is_in(&group));
-    if let Some(name) = name {
-        let volumes: Vec<_> = named_volumes(&api.cluster.state(), name)
-            .iter()
-            .map(|claim| BackupSubject::Volume(claim.key()))
-            .collect();
-        snapshots.retain(|snapshot| {
-            snapshot.subject.name().trim_matches('/') == name.trim_matches('/')
-                || volumes.contains(&snapshot.subject)
-                || has_id(snapshot, name)
-        });
-    }
     Ok((repository, snapshots))
+}
+
+/// Returns whether a name is that of a backup, of its subject, or of the app that mounts it. A shared volume has the backups of
+/// earlier ones with its id.
+fn named<'a>(state: &State, name: &'a str) -> impl Fn(&BackupSnapshot) -> bool + use<'a> {
+    let keys = Vec::from_iter(named_volumes(state, name).iter().map(|claim| claim.key()));
+    move |snapshot| {
+        let is_of = |key: &VolumeKey| matches!(&snapshot.subject, BackupSubject::Volume(own) if own == key || key.shared_id().is_some() && own.owner == key.owner);
+        snapshot.subject.name().trim_matches('/') == name.trim_matches('/')
+            || keys.iter().any(is_of)
+            || has_id(snapshot, name)
+    }
+}
+
+/// Whether the subject of a backup is in the group with this name.
+fn is_below(snapshot: &BackupSnapshot, name: &str) -> bool {
+    GroupId::parse(&format!("/{}", name.trim_matches('/')))
+        .is_ok_and(|group| !group.is_root() && snapshot.subject.is_in(&group))
 }
 
 fn has_id(snapshot: &BackupSnapshot, name: &str) -> bool {
@@ -216,8 +222,12 @@ fn has_id(snapshot: &BackupSnapshot, name: &str) -> bool {
 
 /// `GET /v1/backups/snapshots`.
 pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
-    let (repository, snapshots) = named_snapshots(api, request.query.get("name")).await?;
+    let (repository, mut snapshots) = visible_snapshots(api).await?;
     let (state, origin) = (api.cluster.state(), repository.origin());
+    if let Some(name) = request.query.get("name") {
+        let is_named = named(&state, name);
+        snapshots.retain(|snapshot| is_named(snapshot) || is_below(snapshot, name));
+    }
     let info = |snapshot: &BackupSnapshot| BackupInfo {
         other_cluster: (!snapshot.is_of_cluster(&origin)).then(|| snapshot.origin.clone()),
         ..backup_info(&state, snapshot)
@@ -238,20 +248,22 @@ async fn choose(
 ) -> ApiResult<(RemoteRepository, BackupSnapshot)> {
     let name = request.query.get("name").ok_or_else(|| ApiError::unprocessable("name must be given"))?;
     let at = latest_time(request)?;
-    let (repository, mut snapshots) = named_snapshots(api, Some(name)).await?;
-    snapshots.retain(|snapshot| snapshot.subject.kind() == kind && at.is_none_or(|at| snapshot.at <= at));
+    let (repository, all) = visible_snapshots(api).await?;
     let (state, origin) = (api.cluster.state(), repository.origin());
+    let is_named = named(&state, name);
+    let fitting = all
+        .iter()
+        .filter(|snapshot| snapshot.subject.kind() == kind && at.is_none_or(|at| snapshot.at <= at));
+    let mut snapshots = Vec::from_iter(fitting.clone().filter(|snapshot| is_named(snapshot)).cloned());
     let foreign = snapshots
         .extract_if(.., |snapshot| !snapshot.is_of_cluster(&origin) && !has_id(snapshot, name))
         .last();
     // The cluster from which this one was restored may still make backups.
     snapshots.sort_by_key(|snapshot| snapshot.origin == origin);
-    if snapshots
-        .iter()
-        .filter_map(|snapshot| backup_info(&state, snapshot).task_id)
-        .collect::<BTreeSet<_>>()
-        .len()
-        > 1
+    let tasks =
+        BTreeSet::from_iter(snapshots.iter().filter_map(|snapshot| backup_info(&state, snapshot).task_id));
+    if tasks.len() > 1
+        || snapshots.iter().any(|snapshot| snapshot.subject.name() != snapshots[0].subject.name())
     {
         return Err(ApiError::conflict(format!(
             "{name} has several volumes: name one, or a backup from `clusterctl backups list`"
@@ -259,6 +271,16 @@ async fn choose(
     }
     let when = at.map(|at| format!(" from {at} or earlier")).unwrap_or_default();
     let missing = || {
+        // A removed app is known only by its group.
+        let group = name.trim_matches('/').split('/').next().unwrap_or_default();
+        let is_project =
+            fitting.clone().any(|it| is_below(it, group) && it.subject.name() != format!("/{group}"));
+        if is_project && foreign.is_none() && state.apps_below(&format!("/{group}")).next().is_none() {
+            return ApiError::not_found(format!(
+                "/{group} is not deployed, so it is not known which volumes {name} has: deploy it, as with `clusterctl compose up`, and \
+                 repeat this command. `clusterctl backups list /{group}` shows its backups"
+            ));
+        }
         let other = foreign.map(|other| {
             format!(
                 " by this cluster. To take that of another one, from {}, name it by its id, {:.8}",

@@ -11,7 +11,7 @@ use base::ids::{AppId, DeploymentId, GroupId, TaskId};
 use base::limits::{DEPLOYMENT_STEPS_MAX, PLAN_BYTES_MAX};
 use base::time::Timestamp;
 use diagnosis::changes::deployment_conflicts::{LockHolder, LockedChange};
-use diagnosis::changes::removal_warnings;
+use diagnosis::changes::{data_warnings, removal_warnings};
 use diagnosis::waits::{blocked_upgrade, may_be_blocked, network_warning};
 use master::context::CommandError;
 use planner::placement::PlanOptions;
@@ -154,7 +154,8 @@ pub(crate) async fn deploy_validated<T>(
                 matches!(command.change(), Command::Group(_)).then(|| RemovedByChange::of(&state, &command));
             let unchanged = state.is_unchanged_by(&command).then(|| state.next_version());
             let stopped = stopped_apps(&state, &command);
-            Ok((command, unchanged, (is_scaling, removal, stopped, value)))
+            let of_data = warnings_of_data(&state, &command);
+            Ok((command, unchanged, (is_scaling, removal, stopped, of_data, value)))
         };
         let computed = in_time(deadline, Some(Ok(computed())))?;
         let is_proposed = computed.as_ref().is_ok_and(|(_, unchanged, _)| unchanged.is_none());
@@ -166,7 +167,7 @@ pub(crate) async fn deploy_validated<T>(
             is_confirmed = true;
             continue;
         }
-        let (command, unchanged, (is_scaling, removal, stopped, computed_value)) = computed?;
+        let (command, unchanged, (is_scaling, removal, stopped, of_data, computed_value)) = computed?;
         if let Some(version) = unchanged {
             let accepted = AcceptedDeployment::new(DeploymentId(Uuid::new_v4()), version);
             return Ok((AcceptedDeployment { removal, ..accepted }, computed_value));
@@ -178,7 +179,7 @@ pub(crate) async fn deploy_validated<T>(
             Outcome::Deployed { id, version } => {
                 let (state, group) = (api.cluster.unrestricted().state(), api.cluster.token_group());
                 let mut warnings = shared_names(api, &created);
-                warnings.extend(earlier_data(api, &created));
+                warnings.extend(earlier_data(api, &created).into_iter().chain(of_data));
                 warnings.extend(stop_warnings(api, &state, &stopped));
                 if !api.cluster.options().is_network_on_demand {
                     let of_app =
@@ -217,6 +218,17 @@ fn earlier_data(api: &ApiContext, created: &[AppId]) -> Vec<String> {
         ))
     };
     created.iter().filter_map(warning).take(WARNINGS_MAX).collect()
+}
+
+/// Returns what a command changes about the data of apps. `state` is the one before it.
+fn warnings_of_data(state: &State, command: &Command) -> Vec<String> {
+    if state.volumes.is_empty() {
+        return Vec::new();
+    }
+    let Some(deploy) = state.resolved_deploy(command) else { return Vec::new() };
+    let is_rollback = matches!(command.change(), Command::Group(GroupCommand::Deploy(change))
+        if matches!(change.request, GroupRequest::ReturnApps | GroupRequest::RollBack { .. }));
+    data_warnings::of_change(state, &deploy.put, is_rollback).into_iter().take(WARNINGS_MAX).collect()
 }
 
 /// Returns a warning for each DNS name that new apps share with others.
@@ -333,6 +345,7 @@ pub(crate) fn plan(
             )),
         })?;
     let mut warnings = stop_warnings(api, &tried.after, &stopped_apps(&state, &command));
+    warnings.extend(warnings_of_data(&state, &command));
     warnings.extend(change_warnings(&tried.after, &group, &tried.changed_definitions()));
     let response = respond(tried, RemovedByChange::of(&state, &command));
     Ok(warnings.iter().fold(response, |response, text| with_warning(response, text)))

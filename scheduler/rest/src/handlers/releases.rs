@@ -45,13 +45,6 @@ pub(crate) async fn roll_back(api: &ApiContext, request: &ApiRequest, group: &st
             release: number,
             apps: target.definitions().map(|app| app.id.to_string()).collect(),
             removed: remove.iter().map(ToString::to_string).collect(),
-            without_failover: target
-                .definitions()
-                .filter(|app| {
-                    app.failover.is_none() && state.app(&app.id).is_some_and(|now| now.app.failover.is_some())
-                })
-                .map(|app| app.id.to_string())
-                .collect(),
             ..GroupRollback::default()
         };
         Ok((

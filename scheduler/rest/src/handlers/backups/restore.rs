@@ -10,7 +10,7 @@ use spec::backups::{BackupSnapshot, BackupSubject};
 use spec::task::volumes::VolumeKey;
 use state::{Command, Presence, State, VolumeClaim, VolumeCommand, VolumeStep};
 
-use super::{choose, latest_time, named_snapshots, named_volumes};
+use super::{choose, latest_time, named_volumes, visible_snapshots};
 use crate::context::ApiContext;
 use crate::handlers::{changes, volumes};
 use crate::requests::request::ApiRequest;
@@ -50,7 +50,13 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult
     let snapshot_of =
         |volume: &VolumeKey| Some(parts.iter().find(|part| part.0.key() == *volume)?.1.id.clone());
     repository.restore_each(&transfer, snapshot_of).await?;
-    Ok(response::with_warnings(volumes::describe(api, first, StatusCode::OK)?, &warnings(&state, &parts)))
+    let mut warnings = warnings(&state, &parts, into.is_some());
+    if first.shared_id().is_some() && into.is_none() && state.apps_sharing(first).is_empty() {
+        // The restore has succeeded, whatever becomes of this.
+        let all = visible_snapshots(api).await.map(|(_, all)| all).unwrap_or_default();
+        warnings.extend(left_behind(&parts, &all));
+    }
+    Ok(response::with_warnings(volumes::describe(api, first, StatusCode::OK)?, &warnings))
 }
 
 /// Returns the shared volumes of a group, of an app that has several, or of a list with commas. Only a volume's own id includes one
@@ -67,7 +73,8 @@ fn several_volumes(state: &State, names: &str) -> ApiResult<Option<Vec<Arc<Volum
         }
         if !is_shared {
             return Err(ApiError::not_found(format!(
-                "{name} has no shared volume, and only those are restored together; `clusterctl volumes` lists them"
+                "{name} has no shared volume, and only those are restored together; `clusterctl volumes` lists them. If its \
+                 project is gone, deploy that first"
             )));
         }
         own.retain(|claim| claim.shared_id() == Some(&path) || !state.is_excluded_from_backups(claim));
@@ -84,7 +91,7 @@ async fn choose_together(
     claims: &[Arc<VolumeClaim>],
 ) -> ApiResult<(RemoteRepository, Parts)> {
     let at = latest_time(request)?;
-    let (repository, mut snapshots) = named_snapshots(api, None).await?;
+    let (repository, mut snapshots) = visible_snapshots(api).await?;
     let (state, origin) = (api.cluster.state(), repository.origin());
     snapshots.retain(|snapshot| {
         matches!(&snapshot.subject, BackupSubject::Volume(key) if key.shared_id().is_some())
@@ -124,7 +131,7 @@ fn ids<'a>(claims: impl Iterator<Item = &'a VolumeClaim>) -> String {
 }
 
 /// Says what the volumes have lost, and which connected ones are now of another time.
-fn warnings(state: &State, parts: &Parts) -> Vec<String> {
+fn warnings(state: &State, parts: &Parts, is_renamed: bool) -> Vec<String> {
     let mut lines = Vec::from_iter(parts.iter().map(|(claim, BackupSnapshot { id, at, .. })| {
         let of =
             claim.shared_id().filter(|_| parts.len() > 1).map(|id| format!(" of {id}")).unwrap_or_default();
@@ -135,7 +142,9 @@ fn warnings(state: &State, parts: &Parts) -> Vec<String> {
     let saved = || connected.iter().copied().filter(|other| !state.is_excluded_from_backups(other));
     let left = ids(saved().filter(is_left));
     if !left.is_empty() {
-        let all = format!("clusterctl backups restore {} --at {}", ids(saved()), parts[0].1.at);
+        // Under its new name the volume has no backups.
+        let names = if is_renamed { left.clone() } else { ids(saved()) };
+        let all = format!("clusterctl backups restore {names} --at {}", parts[0].1.at);
         lines.insert(
             0,
             format!(
@@ -144,6 +153,21 @@ fn warnings(state: &State, parts: &Parts) -> Vec<String> {
         );
     }
     lines
+}
+
+/// Names the volumes that were saved at the same instant and are not restored, for a project whose apps no longer connect them.
+fn left_behind<'a>(parts: &'a Parts, all: &'a [BackupSnapshot]) -> impl Iterator<Item = String> + 'a {
+    let restored = &parts[0].1;
+    let is_left = move |other: &&BackupSnapshot| {
+        (other.at, &other.origin) == (restored.at, &restored.origin)
+            && parts.iter().all(|(_, own)| own.id != other.id)
+    };
+    all.iter().filter(is_left).map(|BackupSnapshot { id, subject, .. }| {
+        format!(
+            "{} was saved together with it: run `clusterctl backups restore {id:.8}` before their apps start",
+            subject.name()
+        )
+    })
 }
 
 /// Returns the volume that gets a backup. A shared one that is missing is created `on` an agent.

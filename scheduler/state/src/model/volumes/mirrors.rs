@@ -106,7 +106,7 @@ pub enum FailoverGround {
 pub enum MirrorRefusal {
     #[error("{0} has no complete mirror")]
     NoSnapshot(String),
-    #[error("{0} has the field `mirror` or `failover`: remove it there")]
+    #[error("{0} has the field `mirror` or `failover` (`x-mirror`, `x-failover`): remove it there")]
     InDefinition(AppId),
     #[error(
         "A task without a lease may still run on {0}. Make sure that this machine is off, and add `--machine-is-off`"
