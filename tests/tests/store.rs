@@ -35,7 +35,10 @@ fn new_cluster(files: u64) -> anyhow::Result<ProcessCluster> {
 
 fn start_agents(cluster: &ProcessCluster) -> anyhow::Result<Vec<Daemon>> {
     let agents = AGENTS.iter().map(|name| cluster.agent(name, "process")).collect();
-    cluster.wait_for_agents(AGENTS.len()).and(agents)
+    cluster.wait_for_agents(AGENTS.len())?;
+    // An upload avoids an agent that the leader does not count as answering yet, and the next one would go elsewhere.
+    wait_for("all agents to answer", || Ok(cluster.get("/v1/status")?["agents"]["up"] == AGENTS.len()))
+        .and(agents)
 }
 
 /// Uploads the cluster's `files`. Returns the tree, and the bytes that the last round had to send.

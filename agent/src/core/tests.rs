@@ -771,8 +771,8 @@ fn a_launch_with_volumes_is_not_begun_anew_after_a_restart_of_the_machine() {
     let mut after = core();
     after.on_machine_restart();
     after.restore(kept_records(effects), at(50));
-    after.reconcile_tasks(RuntimeKind::Docker, vec![], at(60));
-    assert_eq!(after.all_reports().0[0].state, TaskState::Gone);
+    let saved = kept_records(after.reconcile_tasks(RuntimeKind::Docker, vec![], at(60)));
+    assert!(matches!(saved[0].stage, super::TaskStage::Ended(TaskState::Gone, ..)), "{saved:?}");
 }
 
 #[test]
