@@ -766,12 +766,14 @@ fn the_tasks_of_apps_are_lost_with_their_machine_and_do_not_fail() {
 
 #[test]
 fn a_launch_with_volumes_is_not_begun_anew_after_a_restart_of_the_machine() {
+    let assignments = wants(fence(1, 1), false, app_of(json!({})), &[1], &[]);
+    let mut records = kept_records(core().apply_assignments(assignments, at(0)).unwrap());
     let app = app_of(json!({"sharedVolumes": [{"name": "data", "target": "/data"}]}));
-    let effects = core().apply_assignments(wants(fence(1, 1), false, app, &[1], &[]), at(0)).unwrap();
+    records.iter_mut().for_each(|record| record.app = Some(app.clone().into()));
     let mut after = core();
     after.on_machine_restart();
-    after.restore(kept_records(effects), at(50));
-    let saved = kept_records(after.reconcile_tasks(RuntimeKind::Docker, vec![], at(60)));
+    after.restore(records, at(50));
+    let saved = kept_records(after.reconcile_tasks(RuntimeKind::Process, vec![], at(60)));
     assert!(matches!(saved[0].stage, super::TaskStage::Ended(TaskState::Gone, ..)), "{saved:?}");
 }
 
