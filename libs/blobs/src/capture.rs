@@ -26,8 +26,8 @@ use staged::StagedFile;
 use watch::Watch;
 
 use crate::block::{BLOCK_BYTES, BlockHash};
-use crate::frames::BlockReader;
-use crate::pages::{PageHashes, write_change};
+use crate::frames::{BlockReader, write_frame};
+use crate::pages::{PAGE_BYTES, PageHashes, write_patch};
 use crate::scan::{BlockPlace, ChangeMark, Scan};
 use crate::tree::{EntryExtras, Tree, TreeEntry, TreeEntryKind, check_count, check_manifest};
 use crate::write::{WriteOptions, block_changes, write_tree};
@@ -101,8 +101,8 @@ impl Baseline {
     }
 }
 
-/// Writes a frame for each block that `old` lacks: a patch where both baselines know the pages, if `may_patch`. `staged` comes
-/// from the capture of `new`.
+/// Writes a frame for each block that `old` lacks: a patch, if `may_patch` and it has several pages. `staged` comes from the
+/// capture of `new`.
 pub fn send_changes(
     old: &Baseline,
     new: &Baseline,
@@ -112,8 +112,11 @@ pub fn send_changes(
 ) -> io::Result<()> {
     block_changes(&new.tree, Some(&old.tree)).into_iter().try_for_each(|change| {
         let data = staged.read_unchecked(change.block)?.ok_or_else(|| change.block.missing())?;
-        let before = change.old.filter(|_| may_patch).and_then(|hash| old.pages_of(hash));
-        write_change(&mut out, change, &data, before.zip(new.pages_of(change.block.hash)))
+        if !may_patch || data.len() <= PAGE_BYTES {
+            return write_frame(&mut out, change.block.hash, &data);
+        }
+        let before = change.old.and_then(|hash| old.pages_of(hash));
+        write_patch(&mut out, change, &data, before.zip(new.pages_of(change.block.hash)))
     })
 }
 
@@ -319,7 +322,8 @@ impl Capture {
             places.extend(blocks.into_iter().map(|(hash, number)| (hash, place(number))));
             entries.push(plain(name, kind));
         }
-        let blocks = Scan::spooled(Tree::new(entries)?, look_at(&self.staging)?, places);
+        let mut blocks = Scan::spooled(Tree::new(entries)?, look_at(&self.staging)?, places);
+        blocks.has_clones = self.has_reflinks;
         Ok((Baseline { tree, marks, pages, clones }, blocks))
     }
 

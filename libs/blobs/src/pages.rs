@@ -1,8 +1,10 @@
 //! Sends only the pages in which a block differs from the one that it replaces.
 //!
 //! Such a patch is a frame whose length has the highest bit set. Its data is the place of the block, a bit for each page, and the
-//! pages whose bits are set. To apply it twice does no harm, so a journal of patches can be replayed after a crash.
+//! pages whose bits are set, compressed. With all bits set it is the whole block. To apply it twice does no harm, so a journal can
+//! store patches as they arrive, and be replayed after a crash.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -15,7 +17,7 @@ use fs_tree::handle::{look_at, look_below, open_regular};
 use rustix::fs::OFlags;
 use twox_hash::XxHash3_64;
 
-use crate::block::{BLOCK_BYTES, BlockRef, BlockSource, invalid};
+use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
 use crate::frames::{BLOCK_REF_BYTES, BlockReader, cut_short, encode_refs, write_frame};
 use crate::tree::Tree;
 use crate::write::{BlockChange, block_changes};
@@ -25,6 +27,8 @@ pub(crate) const PAGE_BYTES: usize = BLOCK_BYTES_MAX / u128::BITS as usize;
 /// What precedes the pages of a patch takes no more.
 pub(crate) const PATCH_HEAD_BYTES_MAX: usize = 64;
 const PATCH_BIT: u32 = 1 << 31;
+const ALL_PAGES: u128 = u128::MAX;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// A hash of each page of a block. They only select what is copied: the receiver checks the result against the block's own hash.
 pub(crate) type PageHashes = Arc<[u64]>;
@@ -48,47 +52,55 @@ impl<'a> Patch<'a> {
         Ok(Self { entry, number, changed, data: encoded })
     }
 
-    /// Returns the pages with their offsets in the block.
-    pub(crate) fn pages(&self) -> impl Iterator<Item = (usize, &'a [u8])> {
+    /// Whether it needs nothing of the old block.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.changed == ALL_PAGES
+    }
+
+    /// Returns the pages, one after the other.
+    pub(crate) fn unpack(&self) -> io::Result<Vec<u8>> {
+        zstd::bulk::decompress(self.data, BLOCK_BYTES_MAX).map_err(|_| malformed())
+    }
+
+    /// Calls `write` with each page and its offset in the block.
+    pub(crate) fn apply(&self, mut write: impl FnMut(usize, &[u8]) -> io::Result<()>) -> io::Result<()> {
         let numbers = (0..u128::BITS as usize).filter(|page| self.changed & (1 << page) != 0);
-        numbers.map(|page| page * PAGE_BYTES).zip(self.data.chunks(PAGE_BYTES))
+        numbers.zip(self.unpack()?.chunks(PAGE_BYTES)).try_for_each(|(at, page)| write(at * PAGE_BYTES, page))
     }
 }
 
-/// Returns the length of a patch; `None` if the frame with this head has a whole block.
-pub(crate) fn patch_bytes(head: &[u8; BLOCK_REF_BYTES]) -> Option<usize> {
-    let [.., a, b, c, d] = *head;
+/// Returns the hash of the block and the length of the patch; `None` if this is the head of a plain frame.
+pub(crate) fn patch_head(head: &[u8; BLOCK_REF_BYTES]) -> Option<(BlockHash, usize)> {
+    let [hash @ .., a, b, c, d] = *head;
     let bytes = u32::from_be_bytes([a, b, c, d]).checked_sub(PATCH_BIT)? as usize;
-    (bytes <= BLOCK_BYTES_MAX + PATCH_HEAD_BYTES_MAX).then_some(bytes)
+    let bytes_max = zstd::zstd_safe::compress_bound(BLOCK_BYTES_MAX) + PATCH_HEAD_BYTES_MAX;
+    (bytes <= bytes_max).then_some((BlockHash(hash), bytes))
 }
 
-/// Writes the frame of a block: a patch if the hashes of its old and its new `pages` are known, and most are the same.
-pub(crate) fn write_change(
+/// Writes a block as a patch. That has all pages unless the hashes of its old and its new `pages` are known, and many are the same.
+pub(crate) fn write_patch(
     mut out: impl Write,
     change: BlockChange,
     data: &[u8],
     pages: Option<(&[u64], &[u64])>,
 ) -> io::Result<()> {
-    let Some(patch) = pages.and_then(|(old, new)| encode_patch(change, data, old, new)) else {
-        return write_frame(&mut out, change.block.hash, data);
+    // If most have changed, it is better that the receiver need not read the old block.
+    let changed = pages.and_then(|(old, new)| {
+        let changed = Vec::from_iter((0..new.len()).filter(|page| old.get(*page) != Some(&new[*page])));
+        (changed.len() * 4 <= new.len() * 3).then_some(changed)
+    });
+    let (bits, content) = match changed {
+        Some(changed) => {
+            let pages = changed.iter().filter_map(|page| data.chunks(PAGE_BYTES).nth(*page));
+            (changed.iter().map(|page| 1_u128 << page).sum(), Cow::Owned(Vec::from_iter(pages).concat()))
+        }
+        None => (ALL_PAGES, Cow::Borrowed(data)),
     };
+    let mut patch = Vec::new();
+    put(&(change.entry, change.number, bits), &mut patch).map_err(|_| malformed())?;
+    patch.extend(zstd::bulk::compress(&content, COMPRESSION_LEVEL)?);
     out.write_all(&encode_refs(&[BlockRef { bytes: PATCH_BIT | patch.len() as u32, ..change.block }]))?;
     out.write_all(&patch)
-}
-
-/// Returns `None` if most pages have changed. The receiver then need not read the old block.
-fn encode_patch(change: BlockChange, data: &[u8], old: &[u64], new: &[u64]) -> Option<Vec<u8>> {
-    let pages = Vec::from_iter((0..new.len()).filter(|page| old.get(*page) != Some(&new[*page])));
-    if pages.len() * 4 > new.len() * 3 {
-        return None;
-    }
-    let mut patch = Vec::new();
-    put(&(change.entry, change.number, pages.iter().map(|page| 1_u128 << page).sum::<u128>()), &mut patch)
-        .ok()?;
-    for page in pages {
-        patch.extend_from_slice(data.chunks(PAGE_BYTES).nth(page)?);
-    }
-    Some(patch)
 }
 
 /// Checks the frames that turn `directory`, which contains `old`, into `new`, and copies them to `out`. Returns `false` if a patch
@@ -106,7 +118,7 @@ pub fn receive_changes(
         input
             .read_exact(&mut head)
             .map_err(|error| if error.kind() == cut_short().kind() { cut_short() } else { error })?;
-        let Some(bytes) = patch_bytes(&head) else {
+        let Some((hash, bytes)) = patch_head(&head) else {
             let data = BlockReader::new(head.chain(&mut input)).read_block(change.block)?;
             write_frame(&mut out, change.block.hash, &data.ok_or_else(|| change.block.missing())?)?;
             continue;
@@ -114,17 +126,23 @@ pub fn receive_changes(
         let mut encoded = vec![0; bytes];
         input.read_exact(&mut encoded)?;
         let patch = Patch::decode(&encoded)?;
-        if (patch.entry, patch.number) != (change.entry, change.number) || change.old.is_none() {
+        if (hash, patch.entry, patch.number) != (change.block.hash, change.entry, change.number) {
             return Err(malformed());
         }
-        let Ok(mut block) = read_old(&root, &new.entries()[change.entry].path, change) else {
-            return Ok(false);
-        };
-        for (start, page) in patch.pages() {
-            block.get_mut(start..start + page.len()).ok_or_else(malformed)?.copy_from_slice(page);
-        }
-        if !change.block.matches(&block) {
-            return Ok(false);
+        if patch.is_whole() {
+            change.block.matches(&patch.unpack()?).then_some(()).ok_or_else(malformed)?;
+        } else {
+            change.old.ok_or_else(malformed)?;
+            let Ok(mut block) = read_old(&root, &new.entries()[change.entry].path, change) else {
+                return Ok(false);
+            };
+            patch.apply(|start, page| {
+                block.get_mut(start..start + page.len()).ok_or_else(malformed)?.copy_from_slice(page);
+                Ok(())
+            })?;
+            if !change.block.matches(&block) {
+                return Ok(false);
+            }
         }
         out.write_all(&head)?;
         out.write_all(&encoded)?;

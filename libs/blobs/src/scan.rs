@@ -9,7 +9,9 @@ use std::time::SystemTime;
 
 use base::limits::BLOCK_BYTES_MAX;
 use fs_tree::Walk;
-use fs_tree::handle::{is_gone, link_target, look_at, look_below, naming, open_regular, sync_file_system};
+use fs_tree::handle::{
+    drop_cached, is_gone, link_target, look_at, look_below, naming, open_regular, sync_file_system,
+};
 use fs_tree::metadata::{SpecialFile, read_xattrs};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
@@ -51,6 +53,8 @@ pub struct Scan {
     places: HashMap<BlockHash, BlockPlace>,
     /// For each entry, what shows that it is unchanged.
     pub(crate) marks: Vec<Option<ChangeMark>>,
+    /// Whether its files are clones, which are read once from start to end and need no cache.
+    pub(crate) has_clones: bool,
 }
 
 /// Where a block is.
@@ -73,7 +77,7 @@ impl Scan {
     /// Returns a scan whose blocks are at these places: in the files below `spool`, or in that one file.
     pub(crate) fn spooled(tree: Tree, spool: File, places: HashMap<BlockHash, BlockPlace>) -> Self {
         let ignored = IgnoredFiles::default();
-        Self { tree, skipped: Vec::new(), ignored, root: spool, places, marks: Vec::new() }
+        Self { tree, skipped: Vec::new(), ignored, root: spool, places, marks: Vec::new(), has_clones: false }
     }
 
     /// Whether a file had this block when it was scanned.
@@ -94,7 +98,13 @@ impl Scan {
     pub(crate) fn read_unchecked(&self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
         let Some(place) = self.places.get(&block.hash) else { return Ok(None) };
         let mut data = vec![0; block.bytes as usize];
-        match self.open(place.entry).and_then(|file| file.read_exact_at(&mut data, place.offset)) {
+        let read = self.open(place.entry).and_then(|file| {
+            if self.has_clones {
+                drop_cached(&file, place.offset);
+            }
+            file.read_exact_at(&mut data, place.offset)
+        });
+        match read {
             Ok(()) => Ok(Some(data)),
             Err(error) if is_gone(&error) || error.kind() == ErrorKind::UnexpectedEof => Ok(None),
             Err(error) => Err(error),
@@ -159,7 +169,15 @@ fn scan_with(path: &Path, mode: ScanMode, allows_damage: bool) -> io::Result<Sca
             places.entry(block.hash).or_insert(BlockPlace { entry: at, offset: number * BLOCK_BYTES });
         }
     }
-    Ok(Scan { tree: Tree::new(entries)?.with_extras(extras)?, skipped, ignored, root, places, marks })
+    Ok(Scan {
+        tree: Tree::new(entries)?.with_extras(extras)?,
+        skipped,
+        ignored,
+        root,
+        places,
+        marks,
+        has_clones: false,
+    })
 }
 
 struct DirectoryScanner<'a> {

@@ -102,6 +102,15 @@ pub fn punch_hole(file: &File, offset: u64, bytes: u64) -> bool {
     }
 }
 
+/// Frees the memory in which the system has cached a file up to this offset.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub fn drop_cached(file: &File, end: u64) {
+    #[cfg(target_os = "linux")]
+    if let Ok(end) = end.try_into() {
+        let _only_advice = rustix::fs::fadvise(file, 0, Some(end), rustix::fs::Advice::DontNeed);
+    }
+}
+
 /// Whether a file belongs to Linux's `/proc`.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub(crate) fn is_in_proc(handle: &File) -> io::Result<bool> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fiemap::{Fiemap, FiemapExtentFlags};
-use fs_tree::handle::reflink;
+use fs_tree::handle::{drop_cached, reflink};
 
 use super::{Admit, Baseline, check_deadline};
 use crate::block::{BLOCK_BYTES, BlockHash, is_zero};
@@ -179,6 +179,10 @@ impl StagedFile {
                 _ if reader.is_hole(number) => StagedBlock { known: Some(BlockHash::HOLE), pages: None },
                 _ => {
                     let data = reader.read(number)?;
+                    if self.is_clone() {
+                        // A clone has a cache of its own, which would displace that of the task's files.
+                        drop_cached(&copy, number as u64 * BLOCK_BYTES);
+                    }
                     let pages = Some(page_hashes(data));
                     let hash =
                         old.known.filter(|_| old.pages == pages).unwrap_or_else(|| BlockHash::of(data));

@@ -214,8 +214,13 @@ fn the_last_pass_looks_at_no_resting_file_and_finds_a_write_through_a_mapping() 
 fn mirrored_table() -> (Mirrored, File) {
     let source = tempfile::tempdir().unwrap();
     let table = File::create(source.path().join("table")).unwrap();
-    (0..70)
-        .for_each(|number| table.write_all_at(&vec![number + 1; 1 << 20], u64::from(number) << 20).unwrap());
+    // It does not compress.
+    let mut block = vec![0; 1 << 20];
+    fastrand::Rng::with_seed(1).fill(&mut block);
+    for number in 0..70 {
+        block[0] = number;
+        table.write_all_at(&block, u64::from(number) << 20).unwrap();
+    }
     let mut mirrored = Mirrored::of(source);
     table.write_all_at(b"first", 0).unwrap();
     assert!(mirrored.update(last_pass) > 1 << 20);
@@ -236,6 +241,13 @@ fn only_changed_pages_are_sent_and_only_changed_blocks_are_staged() {
         assert!(sent < 17_000, "{sent}");
         assert_eq!(mirrored.baseline.tree, exact(mirrored.source.path()).tree);
     }
+}
+
+#[test]
+fn new_blocks_travel_compressed() {
+    let mut mirrored = Mirrored::of(tempfile::tempdir().unwrap());
+    fs::write(mirrored.source.path().join("log"), "an entry\n".repeat(300_000)).unwrap();
+    assert!(mirrored.update(last_pass) < 2_000);
 }
 
 #[test]
