@@ -27,6 +27,7 @@ use crate::watch::{Watch, damaged};
 
 /// How much a check reads of random packs, and how much it restores of a random snapshot.
 const SAMPLE_BYTES: u64 = 256 << 20;
+const LARGE_INDEX_BYTES: u32 = 1 << 20;
 
 /// A repository, for one piece of work.
 pub struct Repository {
@@ -237,7 +238,11 @@ impl Repository {
         let parent = ParentOptions::default().force(parent.is_none()).parents(Vec::from_iter(parent));
         let options = BackupOptions::default().parent_opts(parent);
         let source = Source(Mutex::new(Some(entries)), self.watch.clone());
-        let repository = self.in_parallel(LARGE_READS_AT_ONCE, |repository| repository.to_indexed_ids())?;
+        // An index file takes ten times its size while it is read. One of the threads only collects.
+        let indexes = self.watch.explain(self.backend.list_with_size(FileType::Index))?;
+        let large = indexes.iter().filter(|(_, bytes)| *bytes > LARGE_INDEX_BYTES).count();
+        let threads = if large > 2 { 2 } else { LARGE_READS_AT_ONCE };
+        let repository = self.in_parallel(threads, |repository| repository.to_indexed_ids())?;
         self.watch.explain(repository.archive(&options, &source, file, &[name.into()]))
     }
 

@@ -114,6 +114,8 @@ fn measure_restores(options: &BackupBenchArgs, dir: &Path) -> anyhow::Result<Vec
 fn measure_memory(options: &BackupBenchArgs, dir: &Path) -> anyhow::Result<std::process::ExitCode> {
     let volume = BackedUpVolume::start(&measured_programs(), dir, 10)?;
     crate::mirror::write_small_files(&volume.find("data")?, 0..options.small_files)?;
+    // Files count as resting a few seconds after their last change.
+    std::thread::sleep(std::time::Duration::from_secs(4));
     let mut peak = 0;
     for which in ["first", "second"] {
         let cost = volume.cost_of(&["run", "/db"])?;
