@@ -111,6 +111,8 @@ pub enum Mutant {
     RollBackMirror,
     /// A new volume does not get the mirror that was set for its group.
     ForgetGroupMirror,
+    /// Shared volumes are no longer connected once their app is removed.
+    PartUnmounted,
     /// The reconciler of volumes does not notice changes of apps.
     MissAppChanges,
     /// A task gets devices that another one has.

@@ -27,6 +27,8 @@ struct BackupHistory {
     cluster: TestState,
     snapshots: Vec<BackupSnapshot>,
     saved: Option<State>,
+    /// The state from which the log goes on.
+    restored: State,
     epoch: u32,
     has_check_failed: bool,
     /// The subjects of which this cluster has saved data, each with the first empty backup since.
@@ -41,6 +43,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         cluster: TestState::new(0),
         snapshots: Vec::new(),
         saved: None,
+        restored: State::default(),
         epoch: 0,
         has_check_failed: false,
         wiped_at: BTreeMap::new(),
@@ -58,7 +61,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         match history.rng.u32(..100) {
             0..10 => drop(history.cluster.run(Command::Backup(BackupCommand::BeginRound))),
             10..70 => history.take_step(retention)?,
-            70..73 => history.lose_cluster(),
+            70..73 => history.lose_cluster()?,
             _ => history.recover(),
         }
         if !history.cluster.state.volumes.keys().eq(&volumes) {
@@ -68,6 +71,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         }
     }
     history.change_exclusions()?;
+    crate::replay::check(history.restored.clone(), &mut history.cluster)?;
     history.rehearse()
 }
 
@@ -223,13 +227,16 @@ impl BackupHistory {
         }
     }
 
-    fn lose_cluster(&mut self) {
-        let Some(mut state) = self.saved.clone() else { return };
+    fn lose_cluster(&mut self) -> Result<(), String> {
+        let Some(mut state) = self.saved.clone() else { return Ok(()) };
+        crate::replay::check(self.restored.clone(), &mut self.cluster)?;
         state.begin_recovery(String::new(), None);
         self.cluster.state = master::backup::restored_state(state);
+        self.restored = self.cluster.state.clone();
         self.epoch += 1;
         self.wiped_at.clear();
         self.join();
+        Ok(())
     }
 
     /// Restores at most one volume, forgets what the plan allows, and starts what can start.

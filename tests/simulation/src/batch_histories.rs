@@ -36,6 +36,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
     let mut used_ids = BTreeSet::new();
     for _ in 0..STEPS_MAX {
         if !cluster.state.runs.contains_key(&id) {
+            crate::replay::check(state::State::default(), &mut cluster)?;
             let array =
                 cluster.state.run_info(&id).and_then(|info| info.array.clone()).ok_or("the run is gone")?;
             let expected = (0..INDEXES).map(|index| 1 + u32::from(broken.contains(&index)));

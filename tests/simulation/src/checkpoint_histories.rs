@@ -52,6 +52,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
     for task in cluster.state.tasks_of_run(&run).cloned().collect::<Vec<_>>() {
         cluster.report_state(&task.id, TaskState::Killed);
     }
+    crate::replay::check(state::State::default(), &mut cluster)?;
     let saved = cluster.state.saved_of_run(&run);
     let results = saved.iter().map(|(.., files)| *files).filter(|files| !files.is_checkpoint);
     let kept: BTreeSet<TaskId> =

@@ -24,10 +24,10 @@ pub mod mutants;
 pub mod nemesis;
 pub mod network;
 pub mod queue;
+mod replay;
 mod requeue_histories;
 pub mod stats;
 mod store_histories;
-mod table_histories;
 pub mod tenants;
 mod time_repairs;
 pub mod trace;
@@ -92,13 +92,12 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
     RunReport { seed, hash: bus.trace.hash(), stats: bus.stats, failure, lines: bus.trace.into_lines() }
 }
 
-/// Runs what one state can show and a Raft cluster cannot: years of time, or a return to an earlier state.
+/// Runs what the simulated cluster cannot show: hours or years of time, a return to an earlier state, or what runs do in their tasks.
 fn run_histories(seed: u64) -> Result<(), (&'static str, String)> {
     let of = |invariant| move |text| (invariant, text);
     batch_histories::run(seed).map_err(of("I66"))?;
     backup_histories::run(seed).map_err(of("I58"))?;
     volume_histories::run(seed).map_err(of("I42"))?;
-    table_histories::run(seed)?;
     checkpoint_histories::run(seed).map_err(of("I63"))?;
     store_histories::run(seed).map_err(of("I53"))?;
     requeue_histories::run(seed).map_err(of("I65"))?;

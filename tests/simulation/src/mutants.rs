@@ -72,6 +72,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::TakeOthersBackups), 20),
     (SimMutant::Master(MasterMutant::RollBackMirror), 20),
     (SimMutant::Master(MasterMutant::ForgetGroupMirror), 20),
+    (SimMutant::Master(MasterMutant::PartUnmounted), 20),
     (SimMutant::Master(MasterMutant::MissAppChanges), 20),
     (SimMutant::Master(MasterMutant::SharedDevice), 30),
     (SimMutant::Master(MasterMutant::SharedIndex), 30),
@@ -135,7 +136,15 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | TakeOthersBackups
                 | RollBackMirror
                 | ForgetGroupMirror
+                | PartUnmounted
                 | MissAppChanges
+                | AddressTwice
+                | KillListed
+                | SkipDifference
+                | StaleRows
+                | StaleMaintenance
+                | SharedApiHost
+                | ForgetTraefik
         )
     )
 }

@@ -98,5 +98,5 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         }
         cluster.run_job(JobCommand::Remove { job: run.job, stops_runs: false });
     }
-    Ok(())
+    crate::replay::check(State::default(), &mut cluster)
 }

@@ -33,7 +33,8 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         history.step();
         history.check()?;
     }
-    history.converge()
+    history.converge()?;
+    crate::replay::check(state::State::default(), &mut history.cluster)
 }
 
 struct StoreHistory {

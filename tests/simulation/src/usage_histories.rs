@@ -55,7 +55,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
             return Err(format!("{charged:?} are charged for {days} days, not {expected:?}"));
         }
     }
-    Ok(())
+    crate::replay::check(State::default(), &mut cluster)
 }
 
 fn start(cluster: &mut TestState, submitter: &'static str) -> Result<Span, String> {

@@ -34,6 +34,7 @@ pub(crate) fn run(seed: u64) -> Checked {
         for step in 0..STEPS {
             history.step().map_err(|loss| format!("in step {step} of volume history {number}, {loss}"))?;
         }
+        crate::replay::check(history.restored, &mut history.cluster)?;
     }
     Ok(())
 }
@@ -61,6 +62,8 @@ struct VolumeHistory {
     machines: BTreeMap<AgentId, ModelMachine>,
     /// The state after each step so far.
     backups: Vec<State>,
+    /// The state from which the log goes on.
+    restored: State,
 }
 
 fn agent_info() -> AgentInfo {
@@ -75,7 +78,7 @@ impl VolumeHistory {
         }
         cluster.settle(vec![resident(json!({"instances": 1}))]);
         let machines = cluster.state.agents.keys().map(|id| (id.clone(), ModelMachine::default())).collect();
-        Self { rng, cluster, machines, backups: Vec::new() }
+        Self { rng, cluster, machines, backups: Vec::new(), restored: State::default() }
     }
 
     fn step(&mut self) -> Checked {
@@ -91,7 +94,7 @@ impl VolumeHistory {
             88..90 => self.cut_off(&agent),
             90..92 => self.destroy_holder(),
             92..98 => self.reconnect(&agent),
-            _ => self.restore_cluster(),
+            _ => self.restore_cluster()?,
         }
         // Tasks also write while their machines are cut off.
         for machine in self.machines.values_mut() {
@@ -140,10 +143,13 @@ impl VolumeHistory {
         }
     }
 
-    fn restore_cluster(&mut self) {
+    fn restore_cluster(&mut self) -> Checked {
+        crate::replay::check(self.restored.clone(), &mut self.cluster)?;
         let oldest = if self.rng.bool() { 0 } else { self.backups.len().saturating_sub(30) };
         let backup = self.backups[self.rng.usize(oldest..self.backups.len())].clone();
         self.cluster.state = master::backup::restored_state(backup);
+        self.restored = self.cluster.state.clone();
+        Ok(())
     }
 
     /// Places a task if there is none, and has the connected agents run what the state wants.

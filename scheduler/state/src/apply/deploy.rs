@@ -142,11 +142,8 @@ impl ApplyContext<'_> {
         for conflict in &conflicts {
             self.cancel(conflict, Some(id), remainders.remove(conflict));
         }
-        changed
-            .iter()
-            .map(|changed| &changed.app.id)
-            .chain(&removed)
-            .for_each(|app| self.keep_protection(app, is_rollback));
+        changed.iter().for_each(|changed| self.keep_protection(&changed.app.id, false, is_rollback));
+        removed.iter().for_each(|app| self.keep_protection(app, true, is_rollback));
         let put = changed.iter().map(|changed| (&changed.app.id, Some(&*changed.app)));
         let behind_traefik = self.state.behind_traefik(put.chain(removed.iter().map(|app| (app, None))));
         for changed in changed.iter().filter(|changed| changed.kind != ChangeKind::Unchanged) {

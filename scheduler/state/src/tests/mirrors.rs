@@ -111,6 +111,52 @@ pub(super) fn use_lasting_protection(test: &mut TestState) {
             is_kept
         );
     }
+    deploy_mounts(test, "/kept/both", &["first", "later"]);
+    remove(test, "/kept/both");
+    assert_eq!(set_of(test, "/kept/later"), ["/kept/later", "/kept/first"]);
+}
+
+fn deploy_mounts(test: &mut TestState, app: &str, names: &[&str]) {
+    let mounts = Vec::from_iter(names.iter().map(|name| json!({"name": name, "target": format!("/{name}")})));
+    let document =
+        json!({"id": app, "instances": 0, "container": {"docker": {"image": "db"}}, "sharedVolumes": mounts});
+    let app = spec::app::create(&document, &spec::validation::features::Features::default()).unwrap();
+    let change = test.change(vec![app]);
+    test.run(Command::Deploy(Deploy { force: true, ..change }));
+}
+
+fn remove(test: &mut TestState, app: &str) {
+    let change = test.change(Vec::new());
+    test.run(Command::Deploy(Deploy { force: true, remove: vec![id(app)], ..change }));
+}
+
+fn set_of(test: &TestState, volume: &str) -> Vec<String> {
+    let claim = test.state.shared_claim(volume).unwrap();
+    test.state.connected_volumes(claim).iter().map(|claim| claim.path()).collect()
+}
+
+#[test]
+fn volumes_stay_connected_without_their_app_until_a_definition_parts_them() {
+    let mut test = TestState::new(1);
+    for name in ["/shop/data", "/shop/wal"] {
+        let (volume, step) = (VolumeKey::first_of_shared(name), VolumeStep::Create { on: test.agent(0) });
+        test.run(Command::Volume(VolumeCommand { volume, id: 0, step }));
+    }
+    let sizes = |test: &TestState| ["/shop/data", "/shop/wal"].map(|volume| set_of(test, volume).len());
+    deploy_mounts(&mut test, "/shop/db", &["data", "wal"]);
+    deploy_mounts(&mut test, "/shop/reader", &["data"]);
+    remove(&mut test, "/shop/db");
+    assert_eq!(sizes(&test), [2, 2]);
+    remove(&mut test, "/shop/reader");
+    assert_eq!(sizes(&test), [2, 2]);
+
+    deploy_mounts(&mut test, "/shop/one", &["data"]);
+    deploy_mounts(&mut test, "/shop/other", &["wal"]);
+    assert_eq!(sizes(&test), [1, 1]);
+    remove(&mut test, "/shop/other");
+    deploy_mounts(&mut test, "/shop/one", &["data", "wal"]);
+    deploy_mounts(&mut test, "/shop/one", &["data"]);
+    assert_eq!(sizes(&test), [1, 1]);
 }
 
 #[test]

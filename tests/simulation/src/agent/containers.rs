@@ -1,5 +1,6 @@
 //! Containers and processes of a simulated machine, and what happens to them whether an agent runs or not.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use agent::core::checks::{CheckKey, ProbeResult};
@@ -10,6 +11,7 @@ use spec::app::App;
 use spec::app::devices::DeviceId;
 use spec::task::runtime::RuntimeKind;
 use spec::task::volumes::{SharedCopy, VolumeKey};
+use state::State;
 
 use super::{AgentMachine, AgentProcessEvent, ContainerEvent, MACHINE_CAPACITY};
 use crate::event_bus::EventBus;
@@ -51,6 +53,8 @@ pub struct SimContainer {
     /// Whether the container started after the agent that launched it had been killed. Then the next agent may remove the
     /// container and launch the task again.
     pub started_late: bool,
+    /// Its address in the cluster network.
+    address: Option<IpAddr>,
     started_at: Option<Timestamp>,
     ended_at: Option<Timestamp>,
     /// Number of its processes that were killed for memory while it ran on.
@@ -77,6 +81,7 @@ impl SimContainer {
             shared_volumes: Vec::new(),
             stubborn: false,
             started_late: false,
+            address: None,
             started_at: None,
             ended_at: None,
             memory_kills: 0,
@@ -109,7 +114,7 @@ impl SimContainer {
             ContainerState::Running => RunStatus::Running,
             ContainerState::Exited(_) => RunStatus::Exited(self.exit()),
         };
-        let (addresses, handle) = (Vec::new(), task.to_string());
+        let (addresses, handle) = (Vec::from_iter(self.address), task.to_string());
         ObservedTask {
             task: task.clone(),
             status,
@@ -174,11 +179,20 @@ impl AgentMachine {
         bus.after(millis, process.event(AgentProcessEvent::ExitNoticed(task.clone())));
     }
 
+    /// Like Docker, it gives out the address of a container whose end is not reported yet.
+    fn free_address(&self, state: &State) -> Option<IpAddr> {
+        let running = || self.containers.values().filter(|it| it.state == ContainerState::Running);
+        let all = state.network.as_ref()?.members.get(self.id()?)?.subnet.hosts().skip(1);
+        all.map(IpAddr::V4).find(|address| running().all(|container| container.address != Some(*address)))
+    }
+
     /// Starts a created container.
     pub(super) fn start_container(&mut self, task: &TaskId, bus: &mut EventBus) {
         let now = self.now(bus);
         let (stubborn, crash) =
             (bus.chance(self.container_faults.stubborn), bus.chance(self.container_faults.crash));
+        let is_on_network = self.containers.get(task).is_some_and(|it| it.app.cluster_network().is_some());
+        let address = is_on_network.then(|| self.free_address(&bus.checks.latest_state())).flatten();
         let Some(container) =
             self.containers.get_mut(task).filter(|container| container.state == ContainerState::Created)
         else {
@@ -186,6 +200,7 @@ impl AgentMachine {
         };
         (container.state, container.stubborn, container.started_at) =
             (ContainerState::Running, stubborn, Some(now));
+        container.address = address;
         let volumes = container.app.has_persistent_volumes().then(|| container.volumes.clone());
         let is_init = container.app.cmd.as_deref() == Some(INIT);
         let ends_by_itself = task.run().is_some() && container.app.cmd.as_deref() != Some(ENDLESS);

@@ -43,7 +43,10 @@ impl Checks {
         self.require(equal, now, "I11", || {
             format!("the DNS zone of m{master} differs from the running tasks at index {}", after.index)
         });
-        for entry in after.apps.values() {
+        // The names of containers on the cluster network lead to their own addresses.
+        let is_on_host =
+            |entry: &AppEntry| after.tasks_of(&entry.app.id).all(|task| task.app.cluster_network().is_none());
+        for entry in after.apps.values().filter(|entry| is_on_host(entry)) {
             let (found, expected) = (shared_targets(zone, entry), ready_targets(after, entry));
             self.require(found == expected, now, "I12", || {
                 format!("{} has {found:?} on m{master} and not {expected:?}", entry.app.id)

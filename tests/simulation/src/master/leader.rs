@@ -9,7 +9,7 @@ use consensus::RaftLeadership;
 use master::agent_sessions::failure_detector::{FailureDetector, ObservedSessions};
 use master::agent_sessions::session::SessionEnd;
 use master::agent_sessions::{assignments, master_addresses};
-use planner::control::{ControlLoop, ControlSettings, NextAction, PrePullRequest};
+use planner::control::{ControlLoop, ControlSettings, IngressBackends, NextAction, PrePullRequest};
 use spec::job::Schedule;
 use spec::wire::{ResourceUsage, StreamError, Usage};
 use state::agent_condition::{AgentCondition, AgentConditions, ObservedConditions};
@@ -217,6 +217,13 @@ impl MasterProcess {
                 self.decide_after(pause, bus);
             }
             None => {}
+        }
+    }
+
+    /// Tells the control loop which backends the ingresses still use.
+    pub(crate) fn on_ingress_backends(&mut self, backends: IngressBackends) {
+        if let Some(leader) = &mut self.leader_state {
+            leader.control_loop.on_ingress_backends(Arc::new(backends));
         }
     }
 

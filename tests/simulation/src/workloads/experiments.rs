@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::json;
 use state::{
     BackupCommand, BackupSettings, Command, MirrorSetting, MirrorStep, ReplicaRole, VolumeClaim, VolumeStep,
+    VolumeTransferKind,
 };
 
 use super::shop::{DATA, GROUP, definition};
@@ -50,7 +51,7 @@ impl World<'_> {
     }
 }
 
-/// A release adds a mirror, and is rolled back. Then a backup is restored, and the shop is taken down.
+/// A release adds a mirror, and is rolled back. Then a backup is restored, and the shop is taken down and moved.
 fn roll_back_and_restore(world: &mut World<'_>) -> Checked {
     world.release(vec![definition("db", &json!({}))])?;
     world.expect_deployed()?;
@@ -90,6 +91,13 @@ fn roll_back_and_restore(world: &mut World<'_>) -> Checked {
             )
         };
         world.state().tasks.is_empty() && world.claim(DATA).and_then(has_all) == Some(true)
+    })?;
+
+    let claim = world.existing(DATA)?;
+    let to = claim.copies.mirror.complete_copy().map(|copy| copy.agent.clone());
+    world.ask(&claim, VolumeStep::Begin { kind: VolumeTransferKind::Move, to: to.clone() })?;
+    world.expect(30_000, "I68", "the log has moved with the tables", |world| {
+        world.claim("/shop/wal").map(|log| log.agent.clone()) == to
     })
 }
 

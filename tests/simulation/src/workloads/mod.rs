@@ -1,8 +1,9 @@
 //! What people do with a cluster that has data, as scripts that wait for each of their commands while the simulation goes on.
 //!
 //! First `experiments` put one fault each to a calm cluster, and expect it to cope in time. Then the nemesis begins, the `shop`
-//! meets its volumes with moves, drains, restores and wipes, and a random subset of `releases`, `scaling` and `alerts` runs beside it.
-//! `volume_leader` is the executor of the product's reconciler on the model disks, and `data` checks their content.
+//! meets its volumes with moves, drains, restores and wipes, and a random subset of `sites`, `releases`, `scaling` and `alerts` runs
+//! beside it. `volume_leader` is the executor of the product's reconciler on the model disks, and `data` checks their content. `tables`
+//! sends the tables of routes and of the network.
 
 mod alerts;
 mod data;
@@ -10,6 +11,8 @@ mod experiments;
 mod releases;
 mod scaling;
 mod shop;
+mod sites;
+mod tables;
 mod volume_leader;
 
 use std::collections::BTreeMap;
@@ -53,8 +56,15 @@ trait Workload {
 /// Runs the workloads of its seed on a cluster without clients.
 pub(crate) fn run(cluster: &mut SimCluster) {
     let rng = fastrand::Rng::with_seed(cluster.seed ^ 0xda7a);
-    let mut world =
-        World { cluster, rng, leaders: BTreeMap::new(), data: Data::default(), tick_at: 0, term: 0 };
+    let mut world = World {
+        cluster,
+        rng,
+        leaders: BTreeMap::new(),
+        data: Data::default(),
+        tick_at: 0,
+        term: 0,
+        has_sites: false,
+    };
     if let Err((invariant, text)) = world.run_all() {
         cluster.bus.checks.fail(cluster.bus.now, invariant, text);
     }
@@ -71,6 +81,8 @@ struct World<'a> {
     tick_at: Millis,
     /// The latest term that has had a leader.
     term: u64,
+    /// Whether the workload `sites` runs.
+    has_sites: bool,
 }
 
 impl World<'_> {
@@ -79,6 +91,7 @@ impl World<'_> {
         self.expect(30_000, "I13", "the agents have joined", |world| world.state().agents.len() == machines)?;
         experiments::run(self)?;
         let mut workloads: Vec<Box<dyn Workload>> = vec![
+            Box::<sites::Sites>::default(),
             Box::<releases::Releases>::default(),
             Box::<scaling::Scaling>::default(),
             Box::<alerts::Alerts>::default(),

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use base::ids::{AgentId, AppId, GroupId};
 use serde_json::{Value, json};
 use spec::app::App;
+use spec::task::volumes::VolumeKey;
 use spec::validation::features::Features;
 use spec::wire::MachineConditions;
 use state::{
-    BackupCommand, Command, Deploy, FailoverGround, GroupCommand, GroupDeploy, GroupRequest, KillReason,
-    MirrorStep, Outcome, ReleaseRequest, SchedulingChange, VolumeClaim, VolumeCommand, VolumeStep,
-    VolumeTransferKind,
+    Agent, BackupCommand, Command, Deploy, FailoverGround, GroupCommand, GroupDeploy, GroupRequest,
+    KillReason, MirrorStep, Outcome, Presence, ReleaseRequest, SchedulingChange, VolumeClaim, VolumeCommand,
+    VolumeStep, VolumeTransferKind,
 };
 
 use super::volume_leader::ORIGIN;
@@ -60,7 +61,13 @@ impl Workload for Shop {
             9 => world.take_down().and_then(|()| world.delete_volumes()),
             10..13 => world.roll_back(),
             13..19 => world.ask(&claim, begin(VolumeTransferKind::Move, Some(agent))),
-            19 => world.ask(&claim, begin(VolumeTransferKind::Revert, None)),
+            // A person would make sure that a machine which may be lost is off.
+            19 if world
+                .machine(&claim.agent)
+                .is_none_or(|machine| !machine.on || world.is_heard(&claim.agent)) =>
+            {
+                world.ask(&claim, begin(VolumeTransferKind::Revert, None))
+            }
             20..22 => world.drain(&claim.agent),
             22..30 => world.run(Command::SetScheduling { agent, change: SchedulingChange::Resume }).map(drop),
             30..42 => world.fail_over(&claim),
@@ -136,6 +143,12 @@ impl World<'_> {
         let id = self.rng.u64(1..);
         self.note(&format!("asks for {step:?} of {}", claim.key()));
         self.run(Command::Volume(VolumeCommand { volume: claim.key(), id, step })).map(drop)
+    }
+
+    fn is_heard(&self, agent: &AgentId) -> bool {
+        let is_present = |agent: &Arc<Agent>| agent.presence == Presence::NotLost && !agent.names_withdrawn;
+        self.machine(agent).is_some_and(|machine| machine.is_connected())
+            && self.state().agents.get(agent).is_some_and(is_present)
     }
 
     /// Whether a wipe is as the person means it: the data is there, or `status` has said that it is not.
@@ -274,12 +287,24 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Restores a volume and those connected to it, as the API does. Returns whether it has.
+    /// Restores the queue or all shared volumes, as the API does, which creates a missing one. Returns whether it has.
     pub(super) fn restore(&mut self, claim: &VolumeClaim) -> Checked<bool> {
+        let missing = [DATA, "/shop/wal"].into_iter().filter(|id| self.state().shared_claim(id).is_none());
+        if let ([id], Some(_)) = (&Vec::from_iter(missing)[..], claim.shared_id()) {
+            let on = self
+                .state()
+                .shared_claims_in(GROUP)
+                .find(|other| other.path() != "/shop/uploads")
+                .map(|other| other.agent.clone());
+            let (volume, step) = (
+                VolumeKey::first_of_shared(id),
+                VolumeStep::Create { on: on.expect("the other one exists") },
+            );
+            self.run(Command::Volume(VolumeCommand { volume, id: 0, step }))?;
+        }
         let state = self.state();
         let mut snapshots = Vec::from_iter(self.data.repository.iter().map(|(snapshot, _)| snapshot.clone()));
         state::keep_own_backups(&mut snapshots, ORIGIN);
-        // A project that is down connects no volumes, so all of them are named.
         let parts = match claim.shared_id() {
             Some(_) => Vec::from_iter(state.shared_claims_in(GROUP).map(|claim| &**claim)),
             None => vec![claim],
@@ -326,11 +351,7 @@ impl World<'_> {
         // A person would make sure that a lost machine is off.
         let is_whole = |world: &Self| {
             parts.iter().all(|part| {
-                world
-                    .state()
-                    .agents
-                    .get(&part.agent)
-                    .is_some_and(|agent| agent.presence == state::Presence::NotLost)
+                world.state().agents.get(&part.agent).is_some_and(|agent| agent.presence == Presence::NotLost)
             })
         };
         is_on = is_on

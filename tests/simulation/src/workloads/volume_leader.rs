@@ -1,6 +1,6 @@
 //! Carries out the actions of the product's reconciler on the model disks. Each takes a few ticks, so that faults strike in between.
 //!
-//! I52: an ingress that follows the feed has the table of the whole state. I57: no snapshot overwrites writes that its source lacks.
+//! I57: no snapshot overwrites writes that its source lacks.
 //! I67: the reconciler, which looks only at what has changed, wants the same snapshots as a plan of the whole state.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,6 @@ use agent::core::volume_deletion::{CopyFate, fate};
 use base::ids::AgentId;
 use base::time::Timestamp;
 use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy};
-use master::table_feed::TableFeed;
 use master::volumes::mirror_plan::{self, MirrorJob};
 use master::volumes::reconciler::{Action, MoveProgress, MoveStep, Observed, Reconciler, Slot};
 use spec::backups::BackupSubject;
@@ -22,11 +21,11 @@ use state::{
     VolumeCopy, VolumeStep,
 };
 
+use super::tables::TableLeader;
 use super::{Checked, World, require};
 use crate::agent::AgentMachine;
 use crate::master::MasterProcess;
 use crate::network::Endpoint;
-use crate::table_histories::TableSession;
 
 /// The name of this cluster in the repository.
 pub(super) const ORIGIN: &str = "own.0";
@@ -41,8 +40,7 @@ pub(super) struct VolumeLeader {
     pub(super) set_aside: Vec<SetAsideCopy>,
     /// The restores whose requests it serves.
     pub(super) served: BTreeSet<u64>,
-    feed: TableFeed,
-    ingress: TableSession,
+    tables: TableLeader,
 }
 
 struct Running {
@@ -99,15 +97,9 @@ impl World<'_> {
                 inventories: Arc::default(),
                 set_aside: Vec::new(),
                 served: BTreeSet::new(),
-                feed: TableFeed::default(),
-                ingress: TableSession::of_ingress(),
+                tables: TableLeader::default(),
             });
-            if let Some(agent) = state.agents.keys().next().filter(|_| self.rng.u8(..4) == 0) {
-                leader
-                    .ingress
-                    .follow(&mut leader.feed, &state, agent.clone())
-                    .map_err(|text| ("I52", text))?;
-            }
+            leader.tables.take_turn(self, master, &state)?;
             Turn { world: self, master, state, now }.take(&mut leader)?;
             self.leaders.insert((master, term), leader);
         }

@@ -4,7 +4,7 @@ mod mirrors;
 mod shared;
 mod transfers;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use base::ids::{AgentId, AppId, JobId};
@@ -203,13 +203,20 @@ impl ApplyContext<'_> {
             })
     }
 
-    /// Notes in the volumes of an app that is about to change or go how they are protected, so that this outlasts the definition.
-    pub(super) fn keep_protection(&mut self, app: &AppId, is_rollback: bool) {
+    /// Notes in the volumes of an app that is about to change or go how they are protected and connected, so that this outlasts the
+    /// definition.
+    pub(super) fn keep_protection(&mut self, app: &AppId, is_removed: bool, is_rollback: bool) {
         let has_volumes = !self.state.volumes.is_empty() && self.state.feature_level().since_0_6();
         let Some(entry) = self.state.app(app).filter(|_| has_volumes) else { return };
+        let shared = BTreeSet::from_iter(self.state.shared_claims(&entry.app).map(|claim| claim.key()));
         let claims = self.state.shared_claims(&entry.app).chain(self.state.volume_claims(app));
         for claim in claims.cloned().collect::<Vec<_>>() {
             let mut kept = VolumeClaim::clone(&claim);
+            // A new definition says itself which of them belong together.
+            kept.copies.left_with.retain(|key| !shared.contains(key) && self.state.volumes.contains_key(key));
+            if is_removed && claim.shared_id().is_some() && !mutants::is_enabled(Mutant::PartUnmounted) {
+                kept.copies.left_with.extend(shared.iter().filter(|key| **key != claim.key()).cloned());
+            }
             if claim.shared_id().is_some() && !mutants::is_enabled(Mutant::ForgetExclusion) {
                 kept.copies.was_excluded = self.state.is_excluded_from_backups(&claim);
             }

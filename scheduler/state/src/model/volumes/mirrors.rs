@@ -121,7 +121,7 @@ pub enum MirrorRefusal {
     #[error("An earlier switch to the mirror has failed")]
     Attempted,
     #[error(
-        "{0} groups and volumes have a setting for their mirrors already: use `--off` for those that are gone"
+        "{0} groups and volumes have a setting for their mirrors already. One for a group that contains them replaces theirs"
     )]
     TooManyDefaults(usize),
 }

@@ -130,9 +130,14 @@ impl State {
             .ok_or_else(|| agents().filter_map(|agent| check(agent).err()).collect())
     }
 
-    /// Returns the claims of all that the apps of a shared volume mount, once for each of these apps.
-    fn mounted_with(&self, claim: &VolumeClaim) -> impl Iterator<Item = &Arc<VolumeClaim>> + use<'_> {
-        self.apps_sharing(claim).into_iter().flat_map(|entry| self.shared_claims(&entry.app))
+    /// Returns the claims of all that the apps of a shared volume mount, or mounted until their removal. Some come repeatedly.
+    fn mounted_with<'a>(&'a self, claim: &'a VolumeClaim) -> impl Iterator<Item = &'a Arc<VolumeClaim>> {
+        let apps = self.apps_sharing(claim);
+        let is_unused = apps.is_empty();
+        let left = claim.copies.left_with.iter().filter_map(|key| self.volumes.get(key));
+        // If both have apps again, those say whether they belong together.
+        let left = left.filter(move |other| is_unused || self.apps_sharing(other).is_empty());
+        apps.into_iter().flat_map(|entry| self.shared_claims(&entry.app)).chain(left)
     }
 
     /// Returns the volume, and then all that apps connect to it. They have to be on one machine, and of one instant.
@@ -170,7 +175,7 @@ impl State {
     }
 
     /// Returns a volume that a move would part from this one. Since 0.5 that is one which an app has got after the move began.
-    pub(crate) fn volume_left_behind(&self, claim: &VolumeClaim) -> Option<&str> {
+    pub(crate) fn volume_left_behind<'a>(&'a self, claim: &'a VolumeClaim) -> Option<&'a str> {
         let stays = |other: &&Arc<VolumeClaim>| {
             !self.feature_level().since_0_5()
                 || claim.transfer_target().is_some_and(|target| other.transfer_target() != Some(target))

@@ -6,7 +6,7 @@
 //! the copy from before until a task has been healthy with the new one. A copy that no claim names is set aside on its agent.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::ids::{AgentId, AppId, RunId};
 use base::time::Timestamp;
@@ -126,6 +126,9 @@ pub struct VolumeCopies {
     pub mirror: Mirror,
     /// Whether an app has left the shared volume with it in `backupExclude`. That holds while no app of its group mounts it.
     pub was_excluded: bool,
+    /// The shared volumes that an app mounted with this one when it was removed. They stay connected, so a project that is down
+    /// comes back with data of one instant.
+    pub left_with: BTreeSet<VolumeKey>,
 }
 
 base::tagged_fields!(VolumeCopies {
@@ -139,6 +142,7 @@ base::tagged_fields!(VolumeCopies {
     8 is_failure_dismissed = false;
     9 mirror = Mirror::default();
     10 was_excluded = false;
+    11 left_with = BTreeSet::new();
 });
 base::serde_as_tagged_fields!(VolumeTransfer, VolumeCopies);
 

@@ -40,31 +40,10 @@ impl State {
     /// Returns the volume of a claim: that claim, and those with data that are connected to it.
     pub fn volume(&self, claim: &VolumeClaim) -> Volume<'_> {
         let mut claims = self.transferred_together(claim, VolumeTransferKind::Move);
-        claims.extend(self.left_together(claim).cloned());
         claims.retain(|other| other.has_data || other.task == claim.task);
         let own = self.app_of(&claim.task).filter(|_| claim.job_key.is_none());
         let entries = claims.iter().flat_map(|claim| self.apps_sharing(claim)).chain(own);
         Volume { state: self, apps: entries.map(|entry| (&entry.app.id, &entry.app)).collect(), claims }
-    }
-
-    /// Returns the other volumes that share the mirror of this one, if no app mounts any of them. So a project that is down keeps
-    /// mirrors of one instant.
-    fn left_together<'a>(&'a self, claim: &'a VolumeClaim) -> impl Iterator<Item = &'a VolumeClaim> {
-        // A failed transfer takes the target from all of them, and leaves their last snapshot.
-        let mirror = |claim: &'a VolumeClaim| {
-            claim.copies.mirror.complete_copy().or(claim.copies.mirror.target.as_ref())
-        };
-        let is_left = move |other: &'a VolumeClaim| {
-            other.agent == claim.agent
-                && mirror(other) == mirror(claim)
-                && !other.is_released
-                && self.apps_sharing(other).is_empty()
-        };
-        let has_mirror = mirror(claim).is_some() && self.feature_level().since_0_6();
-        let path =
-            claim.shared_id().filter(|_| has_mirror && is_left(claim)).and_then(|id| id.rsplit_once('/'));
-        let group = path.into_iter().flat_map(|(group, _)| self.shared_claims_in(group));
-        group.map(|other| &**other).filter(move |other| other.task != claim.task && is_left(other))
     }
 
     /// Whether a claim has data, and has a mirror or should have one.

@@ -1,0 +1,285 @@
+//! I50: no address or subnet is given twice. I51: a backend that is replaced is not killed while a connected ingress lists it.
+//! I61: an ingress that is up to date closes exactly the routes of the apps that are under maintenance.
+//! I62: no ingress gives the host of the API to an app, or serves an app that was deployed behind a Traefik.
+//! I52: the sum of the updates that an agent has got is the table that is derived from the whole state.
+//!
+//! The leader's feed and the agents' replicas are the product's. Sessions are slow, break, or are those of agents of 0.4.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use base::ids::AgentId;
+use feed::{NetworkRow, Replica, RouteRow};
+use master::table_feed::{FeedInput, Subscriber, TableFeed};
+use routes::{IngressReport, ListenAddress, ListenerKind, PemCertificate, RoutingTable, WeightedBackend};
+use spec::wire::MasterMessage;
+use spec::wire::network::{NetworkReport, NetworkTable};
+use state::{Goal, Presence, RoutingScope, State, Task};
+
+use super::{Checked, World, require, sites};
+use crate::queue::Millis;
+
+/// After 30 s a backend is killed whatever ingresses say, and a jump of the leader's clock may shorten that.
+const PROMISED_DELAY_MILLIS: Millis = 10_000;
+
+/// The tables that one master sends in one term.
+#[derive(Default)]
+pub(super) struct TableLeader {
+    feed: TableFeed,
+    /// By the agent, and whether it is for the table of routes.
+    sessions: BTreeMap<(AgentId, bool), TableSession>,
+    /// The state of the last turn.
+    state: Arc<State>,
+}
+
+#[derive(Default)]
+struct TableSession {
+    subscriber: Subscriber,
+    /// The state of the last round in which the session could take an update.
+    expected: Option<Arc<State>>,
+    checked_index: u64,
+    replicas: (Replica<NetworkRow>, Replica<RouteRow>),
+    network: Option<NetworkTable>,
+    routes: RoutingTable,
+}
+
+impl TableLeader {
+    /// Takes one tick of this master.
+    pub(super) fn take_turn(&mut self, world: &mut World<'_>, master: u64, state: &Arc<State>) -> Checked {
+        self.check_kills(state)?;
+        self.state = state.clone();
+        let scope = match world.cluster.seed.is_multiple_of(3) {
+            true => RoutingScope::WithLocalhost,
+            false => RoutingScope::Declared,
+        };
+        self.connect(world);
+        if world.rng.u8(..4) > 0 {
+            self.run_feed(world, master, scope)?;
+        }
+        for session in self.sessions.values_mut().filter(|_| world.rng.u8(..4) == 0) {
+            let expected = session.expected.clone();
+            let received = session.receive(scope);
+            expected.map_or(Ok(()), |state| check_maintenance(&session.routes, &state))?;
+            received.map_err(|text| ("I52", text))?;
+            check_hosts(&session.routes)?;
+        }
+        Ok(())
+    }
+
+    /// Breaks a session now and then, and begins the missing ones. Without sites, one ingress follows the other workloads.
+    fn connect(&mut self, world: &mut World<'_>) {
+        let all = self.state.agents.keys().rev().flat_map(|id| [(id.clone(), true), (id.clone(), false)]);
+        let wanted = Vec::from_iter(all.take(if world.has_sites { usize::MAX } else { 1 }));
+        self.sessions.retain(|key, _| wanted.contains(key) && world.rng.u8(..200) > 0);
+        for (number, (agent, is_ingress)) in wanted.into_iter().enumerate() {
+            let mut subscriber = Subscriber::default();
+            subscriber.takes_differences = world.rng.u8(..4) > 0;
+            if is_ingress {
+                let listeners =
+                    vec![ListenAddress { kind: ListenerKind::Tcp, address: ([0; 4], 7000).into() }];
+                let report =
+                    IngressReport { is_on_demand: number == 2, listeners, ..IngressReport::default() };
+                subscriber.ingress = Some(Arc::new(report));
+            } else {
+                let report =
+                    NetworkReport { key: Some(key_of(&agent)), is_ready: true, ..NetworkReport::default() };
+                subscriber.network = Some(Arc::new(report));
+            }
+            self.sessions
+                .entry((agent, is_ingress))
+                .or_insert(TableSession { subscriber, ..TableSession::default() });
+        }
+    }
+
+    fn run_feed(&mut self, world: &mut World<'_>, master: u64, scope: RoutingScope) -> Checked {
+        let state = &self.state;
+        let mut subscribers = Vec::from_iter(
+            self.sessions.iter().map(|((agent, _), session)| (agent.clone(), session.subscriber.clone())),
+        );
+        let round = self.feed.round(&FeedInput {
+            state: state.clone(),
+            subscribers: &subscribers,
+            scope,
+            is_network_on_demand: false,
+            certify: &|table| certify(table, state),
+            has_key: true,
+        });
+        for ((session, updates), (_, before)) in
+            self.sessions.values_mut().zip(round.updates).zip(&mut subscribers)
+        {
+            session.subscriber.send(updates);
+            if before.next_message().is_none() {
+                session.expected = Some(state.clone());
+            }
+        }
+        let (cluster, copies) = (&mut *world.cluster, world.rng.u8(..3));
+        let process = cluster.masters.get_mut(&master).and_then(|master| master.process.as_mut());
+        let process = process.expect("it leads");
+        process.on_ingress_backends(round.backends);
+        let Some(command) = round.command else {
+            let members = self.sessions.keys().filter(|(_, is_ingress)| !is_ingress);
+            let keys = BTreeMap::from_iter(members.map(|(agent, _)| (agent.clone(), key_of(agent))));
+            let missed = state.network_update(&keys).filter(|_| !keys.is_empty());
+            return require(missed.is_none(), "I50", || format!("the leader does not propose {missed:?}"));
+        };
+        // A proposal may be lost, or be applied twice.
+        (0..copies).for_each(|_| process.propose_own(command.clone(), &mut cluster.bus));
+        let Some(network) = &state.network else { return Ok(()) };
+        let subnets = network.members.values().map(|member| member.subnet.network());
+        let mut all = network.addresses.values().map(|assigned| assigned.address).chain(subnets);
+        let mut given = BTreeSet::<Ipv4Addr>::new();
+        let twice = all.find(|address| !given.insert(*address));
+        require(twice.is_none(), "I50", || format!("{twice:?} is given twice"))
+    }
+
+    /// Checks the backends that were replaced in the last turn, and have been killed since. A drain has a deadline of its own, and
+    /// a lost agent serves nobody.
+    fn check_kills(&self, state: &State) -> Checked {
+        let is_site = |task: &Task| {
+            state.app_of(&task.id).is_some_and(|entry| sites::APPS.contains(&entry.app.id.as_str()))
+        };
+        let is_killed = |task: &Task| task.goal != Goal::Running && !task.kill_delayed;
+        for task in self.state.tasks.values().filter(|task| task.kill_delayed && is_site(task)) {
+            let is_early = |now: &&Arc<Task>| {
+                is_killed(now) && state.now.millis_since(task.condition_since) < PROMISED_DELAY_MILLIS
+            };
+            let (Some(_), Some(agent)) = (
+                state.tasks.get(&task.id).filter(is_early),
+                state
+                    .agents
+                    .get(&task.agent)
+                    .filter(|agent| agent.presence == Presence::NotLost && !agent.is_draining()),
+            ) else {
+                continue;
+            };
+            let is_task = |backend: &SocketAddr| {
+                task.addresses.contains(&backend.ip())
+                    || backend.ip() == agent.info.ip && task.host_ports.contains(&backend.port())
+            };
+            let listed = self.sessions.values().flat_map(|session| session.routes.backends()).find(is_task);
+            require(listed.is_none(), "I51", || {
+                format!("{} is killed while an ingress lists {listed:?}", task.id)
+            })?;
+        }
+        Ok(())
+    }
+}
+
+fn key_of(agent: &AgentId) -> [u8; 32] {
+    let mut key = [0; 32];
+    key.iter_mut().zip(agent.as_str().bytes().rev()).for_each(|(byte, own)| *byte = own);
+    key
+}
+
+fn check_hosts(table: &RoutingTable) -> Checked {
+    let is_exposed = table.routes.iter().any(|route| route.hosts == ["admin.test"]);
+    require(!is_exposed, "I62", || "an ingress serves admin.test".to_owned())?;
+    let Some((api, others)) = table.routes.split_first().filter(|(api, _)| api.app == state::API_ROUTE)
+    else {
+        return Ok(());
+    };
+    let other = others.iter().find(|other| other.hosts == api.hosts).map(|other| &other.app);
+    require(other.is_none(), "I62", || format!("{other:?} has the host of the API"))
+}
+
+fn check_maintenance(table: &RoutingTable, state: &State) -> Checked {
+    let is_closed = |app: &str| state.ingress_pages.keys().any(|(id, _)| id.contains(app));
+    let wrong = table.routes.iter().find(|route| route.maintenance.is_some() != is_closed(&route.app));
+    wrong.map_or(Ok(()), |route| {
+        Err(("I61", format!("an ingress is wrong about the maintenance of {}", route.app)))
+    })
+}
+
+impl TableSession {
+    fn receive(&mut self, scope: RoutingScope) -> Result<(), String> {
+        while let Some(message) = self.subscriber.next_message() {
+            self.read(&message).map_err(|error| format!("an update is unreadable: {error}"))?;
+        }
+        let Some(state) = self.expected.take().filter(|state| state.index != self.checked_index) else {
+            return Ok(());
+        };
+        self.checked_index = state.index;
+        let Some(report) = &self.subscriber.ingress else {
+            return compare(
+                &self.network.clone().map(sorted_network),
+                &state.network_table().map(sorted_network),
+            );
+        };
+        let mut table = state.routing_table(scope, &|_| false);
+        let mut own = state.cluster_routes();
+        // Simulated masters have one address.
+        own.routes.iter_mut().for_each(|route| route.backends.dedup());
+        table.routes.splice(..0, own.routes);
+        table.front = own.front;
+        if report.is_on_demand {
+            table.front = Default::default();
+            table.routes.clear();
+            table.pages.clear();
+            table.ports.retain(|port| port.is_published);
+        }
+        certify(&mut table, &state);
+        table.routes.iter_mut().for_each(|route| sort_tasks(&mut route.backends, &mut route.alive));
+        table.ports.iter_mut().for_each(|port| sort_tasks(&mut port.backends, &mut port.alive));
+        compare(&self.routes, &table)
+    }
+
+    /// These tables fit into one part.
+    fn read(&mut self, message: &MasterMessage) -> std::io::Result<()> {
+        match (message, self.subscriber.takes_differences) {
+            (MasterMessage::Network(part), true) => {
+                self.network = self.replicas.0.receive(part)?.unwrap_or_default().whole()
+            }
+            (MasterMessage::Routes(part), true) => {
+                self.routes = self.replicas.1.receive(part)?.unwrap_or_default().whole()
+            }
+            (MasterMessage::Network(part), false) => self.network = serde_json::from_slice(&part.json)?,
+            (MasterMessage::Routes(part), false) => self.routes = serde_json::from_slice(&part.json)?,
+            _ => {}
+        }
+        if let (MasterMessage::Routes(part), Some(report)) = (message, &mut self.subscriber.ingress) {
+            Arc::make_mut(report).version = part.version;
+        }
+        Ok(())
+    }
+}
+
+/// Adds certificates without their keys.
+fn certify(table: &mut RoutingTable, state: &State) {
+    for host in table.routes.iter().flat_map(|route| &route.hosts) {
+        if let Some(stored) =
+            state.certificates.hosts.get(host.as_str()).and_then(|record| record.certificate.as_ref())
+        {
+            table
+                .certificates
+                .insert(host.clone(), PemCertificate { chain: stored.chain.clone(), key: String::new() });
+        }
+    }
+}
+
+fn compare<T: PartialEq + std::fmt::Debug>(found: &T, expected: &T) -> Result<(), String> {
+    if found == expected { Ok(()) } else { Err(format!("an agent has {found:?} and not {expected:?}")) }
+}
+
+fn sort_tasks(backends: &mut [WeightedBackend], alive: &mut Option<Vec<SocketAddr>>) {
+    backends.sort();
+    if let Some(alive) = alive {
+        alive.sort();
+        alive.dedup();
+    }
+    alive.take_if(|alive| alive.iter().eq(backends.iter().map(|backend| &backend.address)));
+}
+
+/// Sorts the lists whose order has no meaning.
+fn sorted_network(mut table: NetworkTable) -> NetworkTable {
+    table.machines.sort();
+    table.apps.iter_mut().for_each(|app| app.backends.sort());
+    table.services.sort_by_key(|service| service.address);
+    for service in &mut table.services {
+        service.tcp.values_mut().chain(service.udp.values_mut()).for_each(|backends| backends.sort());
+    }
+    table.direct_ports.retain(|direct| !direct.backends.is_empty());
+    table.direct_ports.sort_by_key(|direct| direct.port);
+    table.direct_ports.iter_mut().for_each(|direct| direct.backends.sort());
+    table
+}
