@@ -93,5 +93,14 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
     run("compose up")?;
     assert_eq!(content()?, "oldold");
     assert!(run("backups list /shop/db")?.contains("/shop/wal"));
+    run("compose down -v")?;
+
+    // The service has never run, so only one of its volumes exists.
+    run("backups restore /shop/data")?;
+    run("compose up --scale db=0")?;
+    assert!(!run("volumes")?.contains("/shop/wal"));
+    run("backups restore /shop")?;
+    run("compose up --scale db=1")?;
+    assert_eq!(content()?, "oldold");
     run("compose down -v").map(drop)
 }

@@ -1,5 +1,6 @@
 //! `POST /v1/backups/restore`: chooses the volumes and their backups, and switches them together.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
@@ -22,8 +23,11 @@ type Parts = Vec<(Arc<VolumeClaim>, BackupSnapshot)>;
 
 pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let to = volumes::named_target(api, request)?;
-    let state = api.cluster.state();
     let (name, into) = (request.query.get("name").unwrap_or_default(), request.query.get("into"));
+    if into.is_none() && !name.is_empty() {
+        create_missing(api, name).await?;
+    }
+    let state = api.cluster.state();
     let (repository, parts) = match several_volumes(&state, name)?.filter(|_| into.is_none()) {
         Some(claims) => choose_together(api, request, &claims).await?,
         None => {
@@ -57,6 +61,33 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult
         warnings.extend(left_behind(&parts, &all));
     }
     Ok(response::with_warnings(volumes::describe(api, first, StatusCode::OK)?, &warnings))
+}
+
+/// Creates the shared volumes of an app or a group that have backups, and that no task has created yet. They would start empty beside
+/// the restored ones.
+async fn create_missing(api: &ApiContext, name: &str) -> ApiResult<()> {
+    let (state, path) = (api.cluster.state(), format!("/{}", name.trim_matches('/')));
+    let mut missing = BTreeMap::new();
+    for app in state.app_by_path(&path).into_iter().chain(state.apps_in(&path)).map(|entry| &entry.app) {
+        let Some(beside) = state.shared_claims(app).next() else { continue };
+        let mut ids = app.shared_volume_ids();
+        ids.retain(|id| state.shared_claim(id).is_none());
+        ids.retain(|id| app.backup_exclude.iter().all(|name| app.shared_volume_id(name) != *id));
+        missing.extend(ids.into_iter().map(|id| (id, beside.agent.clone())));
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let (repository, mut snapshots) = visible_snapshots(api).await?;
+    state::keep_own_backups(&mut snapshots, &repository.origin());
+    for BackupSnapshot { subject, .. } in &snapshots {
+        if let BackupSubject::Volume(key) = subject
+            && let Some(on) = key.shared_id().and_then(|id| missing.remove(id))
+        {
+            destination(api, subject, None, on).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the shared volumes of a group, of an app that has several, or of a list with commas. Only a volume's own id includes one
