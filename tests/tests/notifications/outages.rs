@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use gantry_tests::TestImage;
-use harness::{Daemon, RestClient, wait_for};
+use harness::{Daemon, RestClient, wait_for, wait_until};
 use serde_json::json;
 
 use super::receivers::Receivers;
@@ -97,6 +97,22 @@ fn pings_stop_without_a_quorum_and_resume_with_it() -> anyhow::Result<()> {
     assert!(pings() <= allowed);
     cluster.machines[2][0].signal(rustix::process::Signal::CONT.as_raw());
     wait_for("pings of the new majority", || Ok(pings() > allowed))
+}
+
+#[test]
+fn without_a_quorum_status_names_the_apps_that_their_leases_stop() -> anyhow::Result<()> {
+    let mut cluster = AlertCluster::start(2, "hollow")?;
+    let strategy = json!({"inactiveAfterSeconds": 60, "expungeAfterSeconds": 60, "stopAfterSeconds": 20});
+    cluster.create_app(&json!({"id": "/db", "cmd": "serve", "unreachableStrategy": strategy}))?;
+    cluster.wait_until_running("/db", 1)?;
+    cluster.machines[1][0].kill()?;
+    let socket = format!("unix:{}", cluster.base.path("m0.sock").display());
+    wait_until("the line", || {
+        let output = cluster.base.clusterctl(&["status"])?.env("CLUSTERCTL_MASTER", &socket).output()?;
+        let line = "/db is stopped from 20 s after the loss of the leader";
+        anyhow::ensure!(String::from_utf8_lossy(&output.stdout).contains(line), "{output:?}");
+        Ok(())
+    })
 }
 
 #[test]

@@ -1,12 +1,16 @@
-//! Tests that backups and mirrors go on when a disk is nearly full, and when their app is replaced.
+//! Tests that backups and mirrors go on when a disk is nearly full or damaged, and when their app is replaced.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
+use std::process::Command;
 
-use harness::{LoopDisk, ProcessCluster, RestClient, wait_for};
-use serde_json::Value;
+use harness::cargo::output_of;
+use harness::{LoopDisk, ProcessCluster, RestClient, wait_for, wait_until};
+use serde_json::{Value, json};
 use system::disk_space::DiskSpace;
 
 use super::database::Database;
+use crate::documentation::import_busybox;
 
 #[test]
 fn resting_files_that_fill_most_of_an_ext4_disk_are_backed_up_and_a_growing_one_causes_a_warning()
@@ -55,4 +59,49 @@ fn the_mirror_of_a_name_outlasts_its_volume_until_it_is_turned_off() -> anyhow::
     renew(&db)?;
     assert_eq!(db.mirror_info()?, Value::Null);
     Ok(())
+}
+
+#[test]
+fn a_sector_of_the_mirror_that_cannot_be_read_is_written_again() -> anyhow::Result<()> {
+    let rows = "a row of orders\n".repeat(4096);
+    let mut db = Database::with_rows(&rows)?;
+    let image = db.cluster.path("image");
+    // btrfs answers a wrong checksum with the error of a bad sector.
+    let disk = LoopDisk::mount(&image, db.cluster.path("agent-2/volumes"), "btrfs", 256)?;
+    db.mirror("1s")?;
+    db.daemons.pop().unwrap().stop()?;
+
+    let (file, mut sector) = (fs::File::options().read(true).write(true).open(&image)?, [0; 4096]);
+    for offset in (0..file.metadata()?.len()).step_by(sector.len()) {
+        file.read_exact_at(&mut sector, offset)?;
+        if rows.as_bytes().starts_with(&sector) {
+            file.write_all_at(b"rot", offset)?;
+        }
+    }
+    file.sync_all()?;
+    let copy = db.copies("agent-2")[0].join("data/rows");
+    output_of(Command::new("dd").args(["iflag=nocache", "count=0"]).stdin(fs::File::open(&copy)?))?;
+    assert_eq!(fs::read(&copy).unwrap_err().raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));
+
+    db.daemons.push(db.cluster.agent("agent-2", "process")?);
+    db.await_mirrored("data/rows", &rows)?;
+    drop(disk);
+    Ok(())
+}
+
+#[test]
+fn status_warns_if_the_machine_of_a_mirror_cannot_get_the_image() -> anyhow::Result<()> {
+    let image = import_busybox(&format!("gantry-test/mirrored-{}:latest", std::process::id()))?;
+    let cluster = ProcessCluster::new()?;
+    let _daemons = cluster.start("docker")?;
+    cluster.create_app(&json!({"id": "/shop/db", "args": ["sleep", "999"], "cpus": 0.1, "mem": 32, "taskKillGracePeriodSeconds": 1,
+        "container": {"docker": {"image": image.0}}, "sharedVolumes": [{"name": "data", "target": "/data"}], "mirror": {}}))?;
+    cluster.wait_until_running("/shop/db", 1)?;
+    let _without_docker = cluster.agent("agent-2", "process")?;
+    wait_until("the warning", || {
+        let problems = cluster.get("/v1/status")?["problems"].to_string();
+        anyhow::ensure!(problems.contains("cannot pull an image that a failover needs"), "{problems}");
+        Ok(())
+    })?;
+    cluster.remove_all()
 }

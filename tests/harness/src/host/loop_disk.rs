@@ -15,10 +15,13 @@ pub struct LoopDisk {
 }
 
 impl LoopDisk {
-    /// Formats the new file `image` with `ext4` or `xfs`, and mounts it on `dir`, which is created if it is missing.
+    /// Formats the new file `image` with `ext4`, `xfs` or `btrfs`, and mounts it on `dir`, which is created if it is missing.
     pub fn mount(image: &Path, dir: PathBuf, file_system: &str, mebibytes: u64) -> anyhow::Result<Self> {
-        let (program, package) =
-            if file_system == "xfs" { ("mkfs.xfs", "xfsprogs") } else { ("mkfs.ext4", "e2fsprogs") };
+        let (program, package) = match file_system {
+            "xfs" => ("mkfs.xfs", "xfsprogs"),
+            "btrfs" => ("mkfs.btrfs", "btrfs-progs"),
+            _ => ("mkfs.ext4", "e2fsprogs"),
+        };
         packages::ensure_programs(&[(program, package)])?;
         fs::File::create(image)?.set_len(mebibytes << 20)?;
         run_command(Command::new(program).arg("-q").arg(image))?;
