@@ -160,6 +160,38 @@ fn volumes_stay_connected_without_their_app_until_a_definition_parts_them() {
 }
 
 #[test]
+fn a_failover_ends_if_a_connected_volume_gets_its_first_data_meanwhile() {
+    let mut test = TestState::new(0);
+    let Mirrored { test, source, snapshot, .. } = Mirrored::new(&mut test, false);
+    let run = |test: &mut TestState, name: &str, step| {
+        let volume =
+            test.state.shared_claim(name).map_or(VolumeKey::first_of_shared(name), |claim| claim.key());
+        test.run(Command::Volume(VolumeCommand { volume, id: 7, step }))
+    };
+    let fill = |test: &mut TestState, name: &str| {
+        let key = test.state.shared_claim(name).unwrap().key();
+        std::sync::Arc::make_mut(test.state.volumes.get_mut(&key).unwrap()).has_data = true;
+        key
+    };
+    for name in ["/shop/data", "/shop/wal"] {
+        run(test, name, VolumeStep::Create { on: source.clone() });
+    }
+    deploy_mounts(test, "/shop/db", &["data", "wal"]);
+    remove(test, "/shop/db");
+    let data = fill(test, "/shop/data");
+    for step in [
+        MirrorStep::Assign(snapshot.copy.clone()),
+        MirrorStep::Record(vec![data], snapshot),
+        MirrorStep::FailOver(FailoverGround::Request),
+    ] {
+        assert_eq!(run(test, "/shop/data", VolumeStep::Mirror(step)), Outcome::Done);
+    }
+    fill(test, "/shop/wal");
+    let refusal = RefusalReason::Volume(MirrorRefusal::NoSnapshot("/shop/wal".to_owned()).into());
+    assert_eq!(run(test, "/shop/data", VolumeStep::Switch), Outcome::Refused(refusal));
+}
+
+#[test]
 fn a_wipe_sets_the_data_aside_while_its_backup_is_queued() {
     let mut test = TestState::new(0);
     let db = Mirrored::new(&mut test, false);

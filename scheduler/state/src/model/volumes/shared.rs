@@ -13,7 +13,7 @@ use spec::task::volumes::VolumeKey;
 
 use super::VolumeClaim;
 use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirement, RequirementKind, Requirements};
-use crate::model::{Agent, AppEntry, State, Task, VolumeTransferKind};
+use crate::model::{Agent, AppEntry, State, Task, VolumeTransfer, VolumeTransferKind};
 
 impl VolumeClaim {
     /// Returns the id of the shared volume, such as `/shop/db_data`, if this is the claim of one.
@@ -182,6 +182,19 @@ impl State {
         };
         let is_beside = |other: &&Arc<VolumeClaim>| other.task != claim.task && other.agent == claim.agent;
         self.mounted_with(claim).filter(is_beside).find(stays)?.shared_id()
+    }
+
+    /// Returns a connected volume that has got its first data since the failover of this one began. It would stay behind, and be newer.
+    pub(crate) fn written_since_failover<'a>(
+        &'a self,
+        claim: &'a VolumeClaim,
+        failover: &VolumeTransfer,
+    ) -> Option<&'a Arc<VolumeClaim>> {
+        let takes_part =
+            |part: &VolumeClaim| part.copies.transfer.as_ref().is_some_and(|it| it.id == failover.id);
+        let has_begun = self.feature_level().since_0_6() && takes_part(claim);
+        self.mounted_with(claim)
+            .find(|other| has_begun && other.has_data && other.agent == claim.agent && !takes_part(other))
     }
 
     /// Returns the claims for which a new transfer of this one begins. Connected volumes move, and go back, together.

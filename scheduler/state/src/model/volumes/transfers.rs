@@ -350,6 +350,9 @@ impl State {
             if claim.copies.mirror.stray_since.is_some() {
                 return Err(MirrorRefusal::MayStillRun(self.host_of(&claim.agent)).into());
             }
+            if let Some(other) = self.written_since_failover(claim, transfer) {
+                return Err(MirrorRefusal::NoSnapshot(other.path()).into());
+            }
         } else if !self.gives_up_task(claim, transfer) {
             self.agent_not_lost(&claim.agent)?;
         }
