@@ -80,8 +80,8 @@ pub(super) async fn mirror(master: &MasterClient, output: Output, args: MirrorAr
         let answer = await_snapshot(master, volume, host.as_ref(), args.detach).await?;
         if output == Output::Table {
             let mirror = parse::<VolumeInfo>(&answer)?.mirror;
-            // Connected volumes lose their mirrors too.
-            let others = volume.mirror.iter().filter(|_| args.off).flat_map(|mirror| &mirror.together);
+            // The same goes for connected volumes.
+            let others = mirror.iter().chain(&volume.mirror).take(1).flat_map(|mirror| &mirror.together);
             let others = others.filter(|other| volumes.iter().all(|named| named.owner != **other));
             let names = Vec::from_iter([name_of(volume)].into_iter().chain(others.cloned())).join(", ");
             terminal::print(&format!(

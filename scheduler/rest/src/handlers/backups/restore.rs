@@ -28,7 +28,13 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult
         create_missing(api, name).await?;
     }
     let state = api.cluster.state();
-    let (repository, parts) = match several_volumes(&state, name)?.filter(|_| into.is_none()) {
+    let (repository, parts) = match several_volumes(&state, name)? {
+        Some(claims) if into.is_some() => {
+            let ids = ids(claims.iter().map(|claim| &**claim));
+            return Err(ApiError::unprocessable(format!(
+                "--into takes one volume at a time: name one of {ids}"
+            )));
+        }
         Some(claims) => choose_together(api, request, &claims).await?,
         None => {
             let (repository, snapshot) = choose(api, request, "volume").await?;
@@ -54,12 +60,14 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult
     let snapshot_of =
         |volume: &VolumeKey| Some(parts.iter().find(|part| part.0.key() == *volume)?.1.id.clone());
     repository.restore_each(&transfer, snapshot_of).await?;
-    let mut warnings = warnings(&state, &parts, into.is_some());
-    if first.shared_id().is_some() && into.is_none() && state.apps_sharing(first).is_empty() {
-        // The restore has succeeded, whatever becomes of this.
-        let all = visible_snapshots(api).await.map(|(_, all)| all).unwrap_or_default();
-        warnings.extend(left_behind(&parts, &all));
-    }
+    let is_unused = first.shared_id().is_some() && state.apps_sharing(first).is_empty();
+    // The restore has succeeded, whatever becomes of this.
+    let all = match is_unused || into.is_some() {
+        true => visible_snapshots(api).await.map(|(_, all)| all).unwrap_or_default(),
+        false => Vec::new(),
+    };
+    let mut warnings = warnings(&state, &parts, into.map(|_| &all[..]));
+    warnings.extend(left_behind(&parts, &all).filter(|_| into.is_none()));
     Ok(response::with_warnings(volumes::describe(api, first, StatusCode::OK)?, &warnings))
 }
 
@@ -129,6 +137,19 @@ async fn choose_together(
             && at.is_none_or(|at| snapshot.at <= at)
     });
     state::keep_own_backups(&mut snapshots, &origin);
+    let group = format!("/{}", request.query.get("name").unwrap_or_default().trim_matches('/'));
+    let is_gone = |id: &&str| {
+        id.rsplit_once('/').is_some_and(|(own, _)| own == group) && state.shared_claim(id).is_none()
+    };
+    if let Some(gone) = snapshots.iter().map(|snapshot| snapshot.subject.name()).find(is_gone)
+        && state.apps_in(&group).next().is_none()
+    {
+        return Err(ApiError::conflict(format!(
+            "{group} is not deployed, so it is not known whether it needs {gone}, which is gone. Deploy it, as with `clusterctl compose \
+             up`, and repeat this command. Or name the volumes that it still has: {}",
+            ids(claims.iter().map(|claim| &**claim))
+        )));
+    }
     let when = at.map(|at| format!(" from {at} or earlier")).unwrap_or_default();
     let has_backup = |claim: &VolumeClaim| state.whole_backup(claim, &[], &snapshots).is_some();
     let (saved, unsaved): (Vec<_>, Vec<_>) = claims.iter().partition(|claim| has_backup(claim));
@@ -161,8 +182,9 @@ fn ids<'a>(claims: impl Iterator<Item = &'a VolumeClaim>) -> String {
     Vec::from_iter(claims.filter_map(VolumeClaim::shared_id)).join(" ")
 }
 
-/// Says what the volumes have lost, and which connected ones are now of another time.
-fn warnings(state: &State, parts: &Parts, is_renamed: bool) -> Vec<String> {
+/// Says what the volumes have lost, and which connected ones are now of another time. `others`: all backups, if this one is of another
+/// volume.
+fn warnings(state: &State, parts: &Parts, others: Option<&[BackupSnapshot]>) -> Vec<String> {
     let mut lines = Vec::from_iter(parts.iter().map(|(claim, BackupSnapshot { id, at, .. })| {
         let of =
             claim.shared_id().filter(|_| parts.len() > 1).map(|id| format!(" of {id}")).unwrap_or_default();
@@ -172,17 +194,34 @@ fn warnings(state: &State, parts: &Parts, is_renamed: bool) -> Vec<String> {
     let is_left = |other: &&VolumeClaim| parts.iter().all(|(claim, _)| claim.task != other.task);
     let saved = || connected.iter().copied().filter(|other| !state.is_excluded_from_backups(other));
     let left = ids(saved().filter(is_left));
-    if !left.is_empty() {
-        // Under its new name the volume has no backups.
-        let names = if is_renamed { left.clone() } else { ids(saved()) };
-        let all = format!("clusterctl backups restore {names} --at {}", parts[0].1.at);
-        lines.insert(
-            0,
-            format!(
-                "its apps also mount {left}, which is unchanged. `{all}` restores them as of one instant"
-            ),
-        );
+    if left.is_empty() {
+        return lines;
     }
+    let restored = &parts[0].1;
+    let name_of = |id: &str| id.rsplit('/').next().map(str::to_owned);
+    let advice = match others {
+        None => format!(
+            "`clusterctl backups restore {} --at {}` restores them as of one instant",
+            ids(saved()),
+            restored.at
+        ),
+        Some(all) => {
+            let commands = left.split(' ').map(|id| {
+                let mut together =
+                    all.iter().filter(|it| (it.at, &it.origin) == (restored.at, &restored.origin));
+                let own = together.find(|it| name_of(it.subject.name()) == name_of(id))?;
+                Some(format!("clusterctl backups restore {:.8} --into {id}", own.id))
+            });
+            match commands.collect::<Option<Vec<_>>>() {
+                Some(commands) => format!(
+                    "For data of one instant, run `{}`, unless you have already",
+                    commands.join(" && ")
+                ),
+                None => "`clusterctl backups list` shows which backups are of the same instant".to_owned(),
+            }
+        }
+    };
+    lines.insert(0, format!("its apps also mount {left}, which is unchanged. {advice}"));
     lines
 }
 
