@@ -150,7 +150,7 @@ pub(super) static MISHAPS: [Mishap; 10] = [
     mishap("partition", "machine {it} unplug", Ending::Command("machine {it} plug")),
     mishap(
         "lost-directory",
-        "machine {it} run 'mv /var/lib/gantry-agent/volumes /var/lib/lost; rm -rf /var/lib/lost'",
+        "machine {it} run 'mkdir -p /var/lib/gantry-agent/volumes; mv /var/lib/gantry-agent/volumes /var/lib/lost; rm -rf /var/lib/lost'",
         Ending::None,
     ),
     mishap(
