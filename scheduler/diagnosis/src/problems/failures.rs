@@ -8,14 +8,11 @@ use state::{AppEntry, REPEATED_FAILURES_MIN, TaskFailure};
 
 use super::EXPECTED_MILLIS;
 
-/// An app whose tasks have failed again and again within this time has a problem, also while all of them run. In the end the
-/// tasks of a crash loop are started every five minutes.
-const UNSTABLE_MILLIS: u64 = 1_800_000;
+/// An app whose tasks have failed again and again within this time has a problem until that stops, also while all of them run.
+const UNSTABLE_MILLIS: u64 = 3_600_000;
 /// The failures of an app have stopped when there was none for this many times the longest time between two of the recent ones, and
 /// for at least [`EXPECTED_MILLIS`]. A task that starts after a doubled delay has to run for longer than before.
 const QUIET_FACTOR: u64 = 2;
-/// Time without a failure after which the failures have stopped in any case.
-const QUIET_MILLIS_MAX: u64 = 600_000;
 /// Failures of different instances within this time may have one cause, such as a power cut: agents report them as they come
 /// back.
 const TOGETHER_MILLIS: u64 = 60_000;
@@ -26,7 +23,7 @@ pub fn repeated_failure(entry: &AppEntry, now: Timestamp) -> Option<&TaskFailure
     if entry.unfinished_instances() == 0 {
         return None;
     }
-    let recent = entry.repeated_failures(UNSTABLE_MILLIS, now);
+    let recent = entry.repeated_failures(UNSTABLE_MILLIS, entry.failures.last()?.at);
     let is_repeated = !have_failed_once(&recent) && !have_stopped(&recent, now);
     recent.last().copied().filter(|_| is_repeated).map(AsRef::as_ref)
 }
@@ -35,7 +32,7 @@ pub fn repeated_failure(entry: &AppEntry, now: Timestamp) -> Option<&TaskFailure
 fn have_stopped(failures: &[&Arc<TaskFailure>], now: Timestamp) -> bool {
     let pauses = failures.windows(2).map(|pair| pair[1].at.millis_since(pair[0].at));
     let usual = QUIET_FACTOR * pauses.max().unwrap_or_default();
-    let quiet_millis = usual.clamp(EXPECTED_MILLIS, QUIET_MILLIS_MAX);
+    let quiet_millis = usual.clamp(EXPECTED_MILLIS, UNSTABLE_MILLIS);
     failures.last().is_none_or(|last| now.millis_since(last.at) > quiet_millis)
 }
 

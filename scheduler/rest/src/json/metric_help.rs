@@ -40,7 +40,7 @@ const HELP: &[(&str, &str)] = &[
     ),
     (
         "gantry_app_failing",
-        "Whether tasks of an app fail again and again, also while all of them run: three or more within half an hour, \
+        "Whether tasks of an app fail again and again, also while all of them run: three or more within an hour, \
          and the last one lately.",
     ),
     (
