@@ -19,14 +19,13 @@ const START_CHECK_SECONDS: u32 = 5;
 /// Docker's number of failed checks after which a container is unhealthy.
 const RETRIES: u32 = 3;
 /// Keys of a service that have an effect in Swarm or Uncloud, and none under Compose. `update_config` shows no origin: people add
-/// it to a file for Compose to tune Gantry's updates.
-const CLUSTER_KEYS: [&str; 7] = [
+/// it to a file for Compose to tune Gantry's updates. Nor does `x-machines`, which Gantry itself advises.
+const CLUSTER_KEYS: [&str; 6] = [
     "deploy.endpoint_mode",
     "deploy.labels",
     "deploy.placement",
     "deploy.rollback_config",
     "x-caddy",
-    "x-machines",
     "x-ports",
 ];
 

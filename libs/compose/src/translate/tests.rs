@@ -64,8 +64,10 @@ fn a_service_has_the_defaults_of_compose() {
 
 #[test]
 fn a_project_for_swarm_or_uncloud_restarts_unless_it_says_otherwise() {
-    assert_eq!(web("deploy: {replicas: 2}").0["restart"]["policy"], "NEVER");
-    for origin in ["deploy: {placement: {max_replicas_per_node: 1}}", "x-machines: a"] {
+    for key in ["deploy: {replicas: 2}", "x-machines: a"] {
+        assert_eq!(web(key).0["restart"]["policy"], "NEVER");
+    }
+    for origin in ["deploy: {placement: {max_replicas_per_node: 1}}", "x-ports: ['81:80@host']"] {
         let text = format!(
             "services: {{a: {{image: x, {origin}}}, b: {{image: x}}, c: {{image: x, restart: 'no'}}}}"
         );
