@@ -40,16 +40,27 @@ pub async fn volumes() -> Vec<String> {
     listed.unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
+/// Docker Desktop reports a folder of a Mac below `/host_mnt`.
+fn parse_mounts(json: &str) -> Vec<ContainerMount> {
+    let mut mounts: Vec<ContainerMount> = serde_json::from_str(json).unwrap_or_default();
+    for mount in &mut mounts {
+        if let Ok(own) = mount.source.strip_prefix("/host_mnt") {
+            mount.source = PathBuf::from("/").join(own);
+        }
+    }
+    mounts
+}
+
 /// Returns an error if a running container can write to `what`.
 pub async fn writer_of(what: &str, is_of_it: impl Fn(&ContainerMount) -> bool) -> Option<String> {
     let running = docker(&["ps", "--quiet"], Stdio::null()).await.ok().filter(|ids| !ids.is_empty())?;
     let args =
         Vec::from_iter(["inspect", "--format={{.Name}} {{json .Mounts}}"].into_iter().chain(running.lines()));
     let containers = docker(&args, Stdio::null()).await.ok()?;
-    let (name, _) = containers.lines().filter_map(|line| line.split_once(' ')).find(|(_, mounts)| {
-        let mounts: Vec<ContainerMount> = serde_json::from_str(mounts).unwrap_or_default();
-        mounts.iter().any(|mount| mount.is_writable && is_of_it(mount))
-    })?;
+    let (name, _) = containers
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .find(|(_, mounts)| parse_mounts(mounts).iter().any(|mount| mount.is_writable && is_of_it(mount)))?;
     let name = name.trim_start_matches('/');
     Some(format!(
         "the container {name} is using {what}, so a copy would miss writes: run `docker compose stop` first"
@@ -104,5 +115,16 @@ impl Drop for DockerData {
         for args in [["rm", &self.container], ["rmi", &self.image]] {
             let _holds_no_data = Command::new("docker").args(args).output();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_mount_of_docker_desktop_has_the_path_of_the_mac() {
+        let json =
+            r#"[{"Source": "/host_mnt/Users/a/data", "RW": true}, {"Source": "/host_mnts/a", "RW": true}]"#;
+        let sources = super::parse_mounts(json).into_iter().map(|mount| mount.source);
+        assert!(sources.eq(["/Users/a/data", "/host_mnts/a"].map(std::path::PathBuf::from)));
     }
 }
