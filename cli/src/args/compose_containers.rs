@@ -115,6 +115,9 @@ pub struct DownArgs {
     /// Also delete the named and anonymous volumes with their data, but neither `external` ones nor mounted directories.
     #[arg(long, short)]
     pub volumes: bool,
+    /// Don't ask at a terminal before volumes are deleted.
+    #[arg(long, short)]
+    pub yes: bool,
     /// Also remove the images that were built for the services, or all of their images.
     #[arg(long, value_parser = ["local", "all"])]
     pub rmi: Option<String>,

@@ -82,6 +82,15 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
         cluster.clusterctl(&["compose", "up", "--plan"])?.current_dir(cluster.dir.path()).output()?;
     assert!(String::from_utf8_lossy(&planned.stderr).contains("That stays in /shop/seen"), "{planned:?}");
     fs::write(cluster.path("compose.yaml"), PROJECT.replace("IMAGE", &image.0))?;
+    let down = cluster.clusterctl(&[])?;
+    let mut at_terminal = std::process::Command::new("sh");
+    at_terminal
+        .args(["-c", r#"echo n | script -qc "'$0' compose down -v" /dev/null"#])
+        .arg(down.get_program());
+    at_terminal.envs(down.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let said = String::from_utf8(at_terminal.current_dir(cluster.dir.path()).output()?.stdout)?;
+    assert!(said.contains("Delete /shop/data, /shop/seen, /shop/wal from the cluster at http"), "{said}");
+    assert_eq!(content()?, "oldold");
     run("compose down -v")?;
 
     assert!(run("backups list /shop")?.contains("/shop/wal"));
@@ -102,5 +111,22 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
     run("backups restore /shop")?;
     run("compose up --scale db=1")?;
     assert_eq!(content()?, "oldold");
-    run("compose down -v").map(drop)
+
+    // Another project gets the data, by the advice.
+    run("compose -p staging up")?;
+    assert!(
+        run("backups restore /shop --into /staging").unwrap_err().to_string().contains("one of /shop/data")
+    );
+    let mut restore = cluster.clusterctl(&["backups", "restore", "/shop/data", "--into", "/staging/data"])?;
+    let said = String::from_utf8(restore.output()?.stderr)?;
+    run(said.split('`').find_map(|part| part.strip_prefix("clusterctl ")).context(said.clone())?)?;
+    assert_eq!(wait_until("the task", || run("exec /staging/db -- cat /data/v /wal/v"))?, "oldold");
+    run("compose -p staging down -v")?;
+
+    // A volume that is left over does not pass for the whole project.
+    run("compose down")?;
+    wait_until("the deletion", || run("volumes remove /shop/wal"))?;
+    let refusal = run("backups restore /shop").unwrap_err().to_string();
+    assert!(refusal.contains("whether it needs /shop/wal"), "{refusal}");
+    Ok(())
 }

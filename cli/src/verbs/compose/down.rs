@@ -17,6 +17,7 @@ use super::services::{self, Service, containers, state_of};
 use crate::args::{DownArgs, Output, RmArgs};
 use crate::output::table::{print_done, print_json};
 use crate::output::terminal;
+use crate::verbs::changes::apply::confirm;
 use crate::verbs::cluster::backups;
 use crate::verbs::ids::url_segment;
 use crate::verbs::wait::AcceptedChange;
@@ -35,10 +36,20 @@ pub async fn down(
         }
         loaded => loaded.ok(),
     };
+    let is_whole = args.stop.services.is_empty();
+    let removed = (!is_whole).then_some(&services);
+    let is_deleted =
+        |name: &str| args.volumes && compose::translate::is_deleted_by_down(project.as_ref(), name);
     if args.volumes {
+        let (doomed, _) = sort_volumes(master, &deployed, removed, is_deleted).await?;
+        let ids = Vec::from_iter(doomed.iter().map(|(id, _)| id.as_str())).join(", ");
+        let question = format!(
+            "Delete {ids} from the cluster at {}, with all data and mirrors? [y/N]",
+            master.base_url()
+        );
+        ensure!(args.yes || doomed.is_empty() || confirm(&question).await?, "nothing was changed");
         backups::await_queued(master, &deployed.group).await?;
     }
-    let is_whole = args.stop.services.is_empty();
     if let timeout_seconds @ Some(_) = args.stop.timeout {
         let runs = |service: &&Service| {
             let mut tasks = containers(service).into_iter();
@@ -50,9 +61,7 @@ pub async fn down(
     }
     let group = (is_whole && !deployed.has_other_apps).then_some(&*deployed.group);
     print_results(output, remove(master, &services, group).await?)?;
-    let is_deleted =
-        |name: &str| args.volumes && compose::translate::is_deleted_by_down(project.as_ref(), name);
-    delete_volumes(master, &deployed, (!is_whole).then_some(&services), is_deleted).await?;
+    delete_volumes(master, &deployed, removed, is_deleted).await?;
     if let Some(which) = &args.rmi {
         super::images::remove(master, &deployed, &args.stop.services, which == "all").await?;
     }
@@ -119,15 +128,16 @@ pub async fn remove(
     Ok(results)
 }
 
-/// Deletes or names the volumes of the project, or those that only the `removed` services have mounted.
-async fn delete_volumes(
+/// Looks at the volumes of the project, or at those that only the `removed` services have mounted. Returns the ids and keys of those
+/// to delete, and the ids of the others.
+async fn sort_volumes(
     master: &MasterClient,
     deployed: &DeployedProject,
     removed: Option<&Vec<Service>>,
     is_deleted: impl Fn(&str) -> bool,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<(Vec<(String, String)>, Vec<String>)> {
     let all = services::all_of(deployed)?;
-    let mut kept = Vec::new();
+    let (mut doomed, mut kept) = (Vec::new(), Vec::new());
     for (name, key) in deployed.volumes(master).await? {
         let mounts =
             |service: &&Service| service.definition.shared_volumes.iter().any(|mount| mount["name"] == name);
@@ -139,8 +149,21 @@ async fn delete_volumes(
         // Compose finds anonymous volumes only through their containers.
         if !is_deleted(&name) || users == 0 && name.starts_with("anonymous.") {
             kept.push(id);
-            continue;
+        } else {
+            doomed.push((id, key));
         }
+    }
+    Ok((doomed, kept))
+}
+
+async fn delete_volumes(
+    master: &MasterClient,
+    deployed: &DeployedProject,
+    removed: Option<&Vec<Service>>,
+    is_deleted: impl Fn(&str) -> bool,
+) -> anyhow::Result<()> {
+    let (doomed, kept) = sort_volumes(master, deployed, removed, is_deleted).await?;
+    for (id, key) in doomed {
         let deleted =
             master.execute(Method::DELETE, &format!("/v1/volumes/{}", url_segment(&key)), None).await;
         deleted.with_context(|| format!("the volume {id} is not deleted"))?;
