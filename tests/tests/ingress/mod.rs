@@ -14,4 +14,5 @@ mod rules;
 mod shop;
 mod three_machines;
 mod traefik;
+mod visitors;
 mod wildcard;

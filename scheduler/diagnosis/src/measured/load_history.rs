@@ -11,6 +11,7 @@ use state::State;
 use super::load::LoadMeter;
 pub use super::load_series::LoadPoint;
 use super::load_series::{BucketWidths, ChartRange, LoadSeries};
+use super::visitor_errors::{self, FailingRoutes};
 
 /// Time between two points in a small cluster.
 const STEP_MILLIS: u64 = 15_000;
@@ -159,16 +160,20 @@ impl LoadHistory {
             let known = |value: Option<f64>| value.map_or(f32::NAN, |value| value as f32);
             let history = self.0.entry(app.id.clone()).or_default();
             history.add_peaks(peaks);
-            let point = LoadPoint {
-                at: now,
-                tasks: tasks.len() as u32,
-                cpus,
-                mem,
-                requests: known(traffic.map(|rates| rates.requests)),
-                errors: known(traffic.map(|rates| rates.errors)),
-                latency: [0.5, 0.95]
-                    .map(|share| known(traffic.and_then(|rates| rates.latency_millis(share)))),
-            };
+            let point =
+                LoadPoint {
+                    at: now,
+                    tasks: tasks.len() as u32,
+                    cpus,
+                    mem,
+                    requests: known(traffic.map(|rates| rates.requests)),
+                    // The maintenance page has the status 503.
+                    errors: known(traffic.map(|rates| {
+                        if state.maintenance_of(&app.id).is_some() { 0.0 } else { rates.errors }
+                    })),
+                    latency: [0.5, 0.95]
+                        .map(|share| known(traffic.and_then(|rates| rates.latency_millis(share)))),
+                };
             history.series.add(point, Self::steps_millis(state));
         }
     }
@@ -181,6 +186,13 @@ impl LoadHistory {
     /// The same for any range.
     pub fn points_within(&self, app: &AppId, range: ChartRange) -> Vec<LoadPoint> {
         self.0.get(app).map(|history| history.series.points(range)).unwrap_or_default()
+    }
+
+    /// Returns the apps whose visitors get errors.
+    pub fn failing_routes(&self, state: &State, now: Timestamp) -> FailingRoutes {
+        let step = Self::step_millis(state);
+        let of = |history: &AppHistory| visitor_errors::find(history.series.latest_points(), step, now);
+        self.0.iter().filter_map(|(app, history)| of(history).map(|errors| (app.clone(), errors))).collect()
     }
 
     /// Returns the peaks of each app, since its configuration changed and for a little more than a day.

@@ -140,6 +140,11 @@ impl LoadSeries {
         self.0.iter().filter_map(|buckets| Some(buckets.last()?.point.at)).max()
     }
 
+    /// Returns the points of the last hour, the latest first.
+    pub(super) fn latest_points(&self) -> impl Iterator<Item = &LoadPoint> {
+        self.0[ChartRange::Hour as usize].iter().rev().map(|bucket| &bucket.point)
+    }
+
     pub(super) fn points(&self, range: ChartRange) -> Vec<LoadPoint> {
         self.0[range as usize].iter().map(|bucket| bucket.point).collect()
     }

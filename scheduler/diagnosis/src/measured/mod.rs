@@ -8,4 +8,5 @@ pub mod load_history;
 pub mod load_series;
 pub mod master_status;
 pub mod usage;
+pub mod visitor_errors;
 pub mod volume_copies;

@@ -134,6 +134,7 @@ impl<'a> KnownCauses<'a> {
             _ if is_acme_off(problem) => {
                 Vec::from_iter(self.acme_off.filter(|first| first.1 != name).map(|first| first.0))
             }
+            (_, ProblemCause::VisitorErrors) => Vec::from_iter(self.apps.get(name).copied()),
             (_, ProblemCause::MasterUnreachable) => self.on_absent_host(name),
             (ProblemKind::App | ProblemKind::Deployment, _) => match self.state.app_by_path(name) {
                 Some(entry) => self.of_app(&entry.app.id, &problem.reason),

@@ -18,6 +18,7 @@ mod problem;
 mod problem_times;
 mod silent_tasks;
 mod store;
+mod visitors;
 mod volumes;
 
 use base::time::Timestamp;
@@ -60,6 +61,8 @@ pub struct ClusterView<'a> {
     pub agents: &'a ObservedConditions,
     /// The ingresses; `None` if they are not known.
     pub ingresses: Option<&'a IngressSummaries>,
+    /// The apps whose visitors get errors.
+    pub failing_routes: &'a crate::measured::visitor_errors::FailingRoutes,
     /// What the hosts of routes resolve to.
     pub host_addresses: &'a crate::measured::host_addresses::HostAddresses,
     /// The copies of volumes that are set aside, in the order of their owners.
@@ -97,6 +100,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(deployments)
         .chain(apps)
         .chain(ingress::problems(view))
+        .chain(visitors::problems(view))
         .chain(jobs)
         .chain(store::problems(view))
         .chain(backups::problems(view))

@@ -139,6 +139,8 @@ pub enum ProblemCause {
     Channel,
     /// The snapshots of a volume are close to a limit of its file system.
     SnapshotLimit,
+    /// The requests to an app get errors.
+    VisitorErrors,
 }
 
 impl ProblemCause {
@@ -190,6 +192,7 @@ impl ProblemCause {
             Self::Backup => "backup has failed or is overdue",
             Self::Restore => "data waits to be restored",
             Self::SnapshotLimit => "snapshots of a volume are close to a limit",
+            Self::VisitorErrors => "visitors get errors",
             Self::Failover => "volume has failed over",
             Self::Mirror => "mirror of a volume is behind or is needed",
             Self::CopySetAside => "copy of a volume waits for a decision",
@@ -234,6 +237,7 @@ impl Problem {
     ) -> Self {
         let command = match (cause, kind) {
             (ProblemCause::RouteNotServed, _) => format!("clusterctl routes {name}"),
+            (ProblemCause::VisitorErrors, _) => format!("clusterctl logs {name} --tail 50"),
             (ProblemCause::Ingress, _) | (_, ProblemKind::Route) => "clusterctl routes".to_owned(),
             (ProblemCause::CutOff | ProblemCause::AgentsAwaited | ProblemCause::OptionalTls, _)
             | (_, ProblemKind::Agent | ProblemKind::Store) => "clusterctl agents".to_owned(),
@@ -263,6 +267,7 @@ impl Problem {
     /// Returns the app that the problem is about.
     pub fn app(&self) -> Option<&str> {
         let is_of_app = matches!(self.kind, ProblemKind::App | ProblemKind::Deployment);
-        (is_of_app || self.cause == ProblemCause::RouteNotServed).then_some(self.name.as_str())
+        (is_of_app || matches!(self.cause, ProblemCause::RouteNotServed | ProblemCause::VisitorErrors))
+            .then_some(self.name.as_str())
     }
 }

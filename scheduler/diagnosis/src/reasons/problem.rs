@@ -170,6 +170,12 @@ pub enum ProblemReason {
     Ingress(Vec<String>),
     #[error("{}", .0.warning().unwrap_or_default())]
     RouteNotServed(Box<RouteStatus>),
+    #[error("{percent}% of its requests get an error")]
+    VisitorErrors { percent: u8 },
+    #[error(
+        "{percent}% of its requests get an error since {change}; `clusterctl rollback {target}` undoes that"
+    )]
+    ErrorsSinceChange { percent: u8, change: String, target: String },
     #[error("the leader cannot resolve this name; to do: add a DNS record for an ingress, such as {ingress}")]
     HostUnresolved { ingress: std::net::IpAddr },
     #[error(

@@ -9,6 +9,7 @@ use base::ids::AppId;
 use base::time::Timestamp;
 use diagnosis::measured::load_history::{LoadHistory, UsePeaks};
 use diagnosis::measured::load_series::LoadSeries;
+use diagnosis::measured::visitor_errors::FailingRoutes;
 use planner::autoscaling::ScaleFinding;
 use state::State;
 
@@ -21,6 +22,8 @@ pub struct AppLoads {
     history: Mutex<LoadHistory>,
     /// The peaks in the history, which are read without waiting for it.
     pub peaks: ArcSwap<BTreeMap<AppId, UsePeaks>>,
+    /// The apps whose visitors get errors.
+    pub failing_routes: ArcSwap<FailingRoutes>,
     /// What the autoscaler has last found for each app with `autoscale`.
     pub findings: ArcSwap<BTreeMap<AppId, ScaleFinding>>,
 }

@@ -38,6 +38,7 @@ pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
             cluster.loads.history().forget_peaks();
             cluster.loads.peaks.store(Arc::default());
             cluster.loads.findings.store(Arc::default());
+            cluster.loads.failing_routes.store(Arc::default());
         }
     };
     shutdown.run_until_cancelled(driving).await;
@@ -112,6 +113,7 @@ impl LoadMemory {
         let mut history = cluster.loads.history();
         with_meter(cluster, &earlier, &reports, |meter| history.record(meter));
         cluster.loads.peaks.store(Arc::new(history.peaks()));
+        cluster.loads.failing_routes.store(Arc::new(history.failing_routes(&cluster.state(), now())));
     }
 }
 

@@ -38,6 +38,7 @@ fn found_with(cluster: &TestCluster, is_public: bool, agents: &ObservedCondition
         ingresses: None,
         set_aside: &[],
         volume_findings: &[],
+        failing_routes: const { &std::collections::BTreeMap::new() },
         host_addresses: const { &std::collections::BTreeMap::new() },
         blocked_transfers: &[],
         masters: &[],
@@ -142,6 +143,24 @@ fn an_app_that_fails_again_and_again_is_named_until_it_has_recovered() {
     assert!(problems.iter().any(|(_, reason)| reason.starts_with(expected)), "{problems:?}");
     cluster.run(3 * MINUTE);
     assert!(listed(&cluster).is_empty(), "{:?}", listed(&cluster));
+}
+
+#[test]
+fn an_app_that_crashes_every_16_minutes_has_one_problem_until_that_stops() {
+    let (mut cluster, id) = settled(json!({}));
+    let is_named =
+        |cluster: &TestCluster| listed(cluster).iter().any(|(_, reason)| reason.contains("keep failing"));
+    for crashes in 1..=6 {
+        let task = cluster.state.tasks_of(&id).next().expect("a task").clone();
+        let reports = vec![cluster.report_of(&task, TaskState::Failed, false)];
+        cluster.apply(vec![Command::Report { agent: task.agent.clone(), complete: false, reports }]);
+        for _ in 0..4 {
+            cluster.run(4 * MINUTE);
+            assert_eq!(is_named(&cluster), crashes >= 3, "{crashes}");
+        }
+    }
+    cluster.run(17 * MINUTE);
+    assert!(!is_named(&cluster));
 }
 
 /// All tasks of the app serve, so nothing else is wrong.

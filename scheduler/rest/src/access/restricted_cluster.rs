@@ -271,6 +271,7 @@ pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
         host_addresses: cluster.host_addresses.load_full(),
         blocked_transfers: cluster.transfers.blocked(),
         peaks: cluster.loads.peaks.load_full(),
+        failing_routes: cluster.loads.failing_routes.load_full(),
         autoscaling: cluster.loads.findings.load_full(),
         conditions: cluster.observed_conditions(),
         problem_times: cluster.problem_times.load_full(),

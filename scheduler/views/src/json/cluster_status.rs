@@ -52,6 +52,7 @@ pub fn all_problems(
         ingresses: measured.ingresses.as_ref(),
         set_aside: &measured.set_aside,
         volume_findings: &measured.volume_findings,
+        failing_routes: &measured.failing_routes,
         host_addresses: &measured.host_addresses,
         blocked_transfers: &measured.blocked_transfers,
         masters: masters.unwrap_or_default(),

@@ -50,6 +50,9 @@ pub struct MeasuredAgents {
     /// Whether they also serve every app at `APP.localhost`.
     #[serde(default)]
     pub serves_localhost: bool,
+    /// The apps whose visitors get errors.
+    #[serde(default)]
+    pub failing_routes: Arc<diagnosis::measured::visitor_errors::FailingRoutes>,
     /// What the hosts of routes resolve to.
     #[serde(default)]
     pub host_addresses: Arc<HostAddresses>,
@@ -111,6 +114,7 @@ impl MeasuredAgents {
             })
             .collect();
         let waiting_runs = self.waiting_runs.iter().filter(|(run, _)| state.runs.contains_key(*run));
+        let failing = self.failing_routes.iter().filter(|(app, _)| state.apps.contains_key(*app));
         let shown = app.and_then(|path| state.app_by_path(path)).map(|entry| &entry.app.id);
         Self {
             peaks: only_of(&self.peaks, shown),
@@ -123,6 +127,7 @@ impl MeasuredAgents {
             problem_times: Arc::new(self.problem_times.without_apps()),
             ingresses: self.ingresses.clone(),
             serves_localhost: self.serves_localhost,
+            failing_routes: Arc::new(failing.map(|(app, errors)| (app.clone(), *errors)).collect()),
             host_addresses: Arc::new(host_addresses::visible(&self.host_addresses, state)),
             volumes: self.volumes.clone(),
             traffic: self.traffic.clone(),
