@@ -47,7 +47,7 @@ impl FrameFile {
         Ok(Self { file, offsets, wholes, patches })
     }
 
-    fn read(&self, (offset, bytes): (u64, usize)) -> io::Result<Vec<u8>> {
+    fn read(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
         let mut encoded = vec![0; bytes];
         self.file.read_exact_at(&mut encoded, offset).map(|()| encoded)
     }
@@ -55,8 +55,10 @@ impl FrameFile {
 
 impl BlockSource for FrameFile {
     fn read_block(&mut self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
-        if let Some(place) = self.wholes.get(&block.hash) {
-            return Ok(Some(Patch::decode(&self.read(*place)?)?.unpack()?).filter(|data| block.matches(data)));
+        if let Some(&(offset, bytes)) = self.wholes.get(&block.hash) {
+            return Ok(
+                Some(Patch::decode(&self.read(offset, bytes)?)?.unpack()?).filter(|data| block.matches(data))
+            );
         }
         let Some(offset) = self.offsets.get(&block.hash) else { return Ok(None) };
         self.file.seek(SeekFrom::Start(*offset))?;
@@ -64,8 +66,8 @@ impl BlockSource for FrameFile {
     }
 
     fn write_pages(&mut self, entry: usize, number: usize, file: &File) -> io::Result<bool> {
-        let Some(place) = self.patches.get(&(entry, number)) else { return Ok(false) };
-        Patch::decode(&self.read(*place)?)?
+        let Some(&(offset, bytes)) = self.patches.get(&(entry, number)) else { return Ok(false) };
+        Patch::decode(&self.read(offset, bytes)?)?
             .apply(|start, page| file.write_all_at(page, number as u64 * BLOCK_BYTES + start as u64))?;
         Ok(true)
     }

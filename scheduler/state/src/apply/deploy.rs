@@ -18,6 +18,7 @@ use spec::{Violation, Violations};
 use super::dependencies::{DependencyGraph, TargetApps};
 use super::groups::{self, GroupEdits, ResolvedDeploy};
 use super::resident::{self, ResidentChange};
+use super::volumes::AppFate;
 use super::{ApplyContext, deployments, external_volumes, route_claims, service_ports, shared};
 use crate::model::definition_changes::{ChangeKind, compare, running_config_version};
 use crate::model::route_owners::RoutedApp;
@@ -142,8 +143,10 @@ impl ApplyContext<'_> {
         for conflict in &conflicts {
             self.cancel(conflict, Some(id), remainders.remove(conflict));
         }
-        changed.iter().for_each(|changed| self.keep_protection(&changed.app.id, false, is_rollback));
-        removed.iter().for_each(|app| self.keep_protection(app, true, is_rollback));
+        changed
+            .iter()
+            .for_each(|changed| self.keep_protection(&changed.app.id, AppFate::Changed, is_rollback));
+        removed.iter().for_each(|app| self.keep_protection(app, AppFate::Removed, is_rollback));
         let put = changed.iter().map(|changed| (&changed.app.id, Some(&*changed.app)));
         let behind_traefik = self.state.behind_traefik(put.chain(removed.iter().map(|app| (app, None))));
         for changed in changed.iter().filter(|changed| changed.kind != ChangeKind::Unchanged) {

@@ -74,6 +74,13 @@ pub(super) enum Disposal {
     SetAside,
 }
 
+/// What a deployment is about to do to an app.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AppFate {
+    Changed,
+    Removed,
+}
+
 impl ApplyContext<'_> {
     /// Claims the volumes of a task that is about to be added.
     pub(super) fn claim_volumes(&mut self, task: &Task) {
@@ -205,7 +212,7 @@ impl ApplyContext<'_> {
 
     /// Notes in the volumes of an app that is about to change or go how they are protected and connected, so that this outlasts the
     /// definition.
-    pub(super) fn keep_protection(&mut self, app: &AppId, is_removed: bool, is_rollback: bool) {
+    pub(super) fn keep_protection(&mut self, app: &AppId, fate: AppFate, is_rollback: bool) {
         let has_volumes = !self.state.volumes.is_empty() && self.state.feature_level().since_0_6();
         let Some(entry) = self.state.app(app).filter(|_| has_volumes) else { return };
         let shared = BTreeSet::from_iter(self.state.shared_claims(&entry.app).map(|claim| claim.key()));
@@ -214,7 +221,10 @@ impl ApplyContext<'_> {
             let mut kept = VolumeClaim::clone(&claim);
             // A new definition says itself which of them belong together.
             kept.copies.left_with.retain(|key| !shared.contains(key) && self.state.volumes.contains_key(key));
-            if is_removed && claim.shared_id().is_some() && !mutants::is_enabled(Mutant::PartUnmounted) {
+            if fate == AppFate::Removed
+                && claim.shared_id().is_some()
+                && !mutants::is_enabled(Mutant::PartUnmounted)
+            {
                 kept.copies.left_with.extend(shared.iter().filter(|key| **key != claim.key()).cloned());
             }
             if claim.shared_id().is_some() && !mutants::is_enabled(Mutant::ForgetExclusion) {
