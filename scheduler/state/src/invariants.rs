@@ -198,15 +198,7 @@ fn tasks_on_cordoned_agents(state: &State, applied: &AppliedEntry) -> Vec<String
             || state.shared_claims(&task.app).any(|claim| claim.copies.stopped_incarnation.is_some())
     };
     let wrong = placed.filter(|task| state.agents.get(&task.agent).is_some_and(|agent| is_cordoned(agent)));
-    // The end of a task withdraws that for its shared volumes, and may come later in the entry.
-    let is_withdrawn = |task: &Task| {
-        let is_own = |event: &&Event| matches!(event, Event::TaskPlaced { task: own } if own.id == task.id);
-        applied.events.iter().skip_while(|event| !is_own(event)).any(|event| {
-            matches!(event, Event::TaskEnded { task: ended, .. }
-                if state.shared_claims(&task.app).any(|claim| claim.is_mounted_by(ended)))
-        })
-    };
-    let wrong = wrong.filter(|task| !returns(task) && !is_withdrawn(task));
+    let wrong = wrong.filter(|task| !returns(task));
     wrong.map(|task| format!("{} is placed on {}, which is cordoned", task.id, task.agent)).collect()
 }
 

@@ -130,7 +130,13 @@ impl Checks {
         }
         for text in broken_invariants_after(after, &entry.applied) {
             let invariant = match text.as_str() {
-                text if text.contains("cordoned") => "I17",
+                // A later command of the entry may have withdrawn the permission that the placement had.
+                cordoned if cordoned.contains("cordoned") => {
+                    if !broken_invariants_after(before, &entry.applied).contains(&text) {
+                        continue;
+                    }
+                    "I17"
+                }
                 text if text.contains("instances only") => "I20",
                 _ => "I4",
             };
