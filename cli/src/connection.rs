@@ -56,7 +56,11 @@ pub fn master_client(args: &ClientArgs) -> anyhow::Result<MasterClient> {
         }
         ClientNotice::Waiting(text) => terminal::print_error(&text),
     };
-    Ok(MasterClient::new(addresses(args)?, print))
+    let master = MasterClient::new(addresses(args)?, print);
+    if args.override_protection {
+        master.override_protection();
+    }
+    Ok(master)
 }
 
 /// Returns the masters that the command line names, each with the user's token for it.

@@ -37,7 +37,7 @@ export async function rollBackProject() {
   await page.goBack();
   await page.getByRole('row', { name: /#2 current.*bob.*e4f5a6b/ }).getByText(MARKUP).waitFor();
   const form = await fill(page, 'Roll back');
-  await form.getByText('Redeploys release 1, and removes /blog/mail.').waitFor();
+  await form.getByText('Redeploys release 1 with its images, secrets and jobs, and removes /blog/mail.').waitFor();
   assert.deepEqual(await accessibilityFindings(page), []);
   await form.locator('[type=submit]').click();
   await page.getByRole('row', { name: /#3 current.*a1b2c3d.*Roll back to release 1/ }).waitFor();

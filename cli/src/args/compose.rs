@@ -161,11 +161,32 @@ pub enum ComposeVerb {
     /// List the releases of the project: who deployed which commit, and when.
     #[command(after_help = "Example:\n  clusterctl compose versions")]
     Versions,
-    /// Return all services to an earlier release, with its images and files. No data is deleted.
-    #[command(after_help = "Example:\n  clusterctl compose rollback\n  clusterctl compose rollback 12")]
+    /// Keep the project's variables in the cluster, where they win over each checkout's .env.
+    #[command(
+        after_help = "Example:\n  clusterctl compose env import production.env\n  clusterctl compose env set WORKERS=4"
+    )]
+    Env {
+        #[command(subcommand)]
+        verb: EnvVerb,
+    },
+    /// Refuse to delete the project's data, restart a service with data, or remove a password or a mirror, without
+    /// --override-protection.
+    #[command(after_help = "Example:\n  clusterctl compose protect")]
+    Protect {
+        /// End the protection.
+        #[arg(long)]
+        off: bool,
+    },
+    /// Return all services to an earlier release, with its images, files and secrets. No data is deleted.
+    #[command(
+        after_help = "Example:\n  clusterctl compose rollback --plan\n  clusterctl compose rollback 12"
+    )]
     Rollback {
-        /// Number of the release. [default: the last one that differs and has not failed]
+        /// Number of the release. [default: the last one that differs, and has neither failed nor been rolled back]
         release: Option<String>,
+        /// Change nothing; show what would change.
+        #[arg(long)]
+        plan: bool,
         #[command(flatten)]
         wait: super::WaitArgs,
     },
@@ -194,6 +215,42 @@ pub enum ComposeVerb {
     /// Print the definitions of the apps that the services become, as JSON. Needs no cluster.
     #[command(after_help = "Example:\n  clusterctl compose convert > shop.json")]
     Convert,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum EnvVerb {
+    /// List the variables.
+    #[command(after_help = "Example:\n  clusterctl compose env list --values")]
+    List {
+        /// Also show their values.
+        #[arg(long)]
+        values: bool,
+    },
+    /// Set variables. The next `up` takes them.
+    #[command(
+        after_help = "Example:\n  clusterctl compose env set WORKERS=4 DB_PASSWORD\n  clusterctl compose env set db.env:PGUSER=shop"
+    )]
+    Set {
+        /// A name alone takes its value from the shell. FILE:NAME is a variable of that `env_file`.
+        #[arg(required = true, value_name = "NAME=VALUE")]
+        variables: Vec<String>,
+    },
+    /// Remove variables.
+    #[command(after_help = "Example:\n  clusterctl compose env unset WORKERS")]
+    Unset {
+        /// Names as `list` shows them.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+    /// Set all variables of an env file. The others stay.
+    #[command(after_help = "Example:\n  clusterctl compose env import production.env")]
+    Import {
+        /// The file, or - for standard input.
+        file: PathBuf,
+        /// The `env_file` that they are for, or .env [default: the file itself if a service names it, or else .env].
+        #[arg(long = "for", value_name = "FILE")]
+        target: Option<PathBuf>,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -249,12 +306,15 @@ pub struct UpArgs {
     /// Change and build nothing; show what would change.
     #[arg(long, visible_alias = "dry-run")]
     pub plan: bool,
-    /// First remove the services that the project no longer has. Their volumes are kept.
+    /// Also remove the services that the project no longer has. Their volumes are kept.
     #[arg(long)]
     pub remove_orphans: bool,
     /// As an administrator, allow what the project needs without being asked: add to its policy, and enable the network.
     #[arg(long)]
     pub grant: bool,
+    /// Do not ask before a service that has data restarts.
+    #[arg(long, short)]
+    pub yes: bool,
     /// Leave out the services that the named ones depend on.
     #[arg(long)]
     pub no_deps: bool,
@@ -286,6 +346,10 @@ pub struct UpArgs {
     /// Stop waiting when a container could not be started this often, or has kept crashing for a minute; 0 means no limit.
     #[arg(long, default_value_t = Self::FAILURES_MAX, value_name = "N")]
     pub max_failures: u32,
+    /// Refused, with what to do instead.
+    #[arg(long, aliases = ["abort-on-container-exit", "abort-on-container-failure"], hide = true)]
+    #[arg(num_args = 0..=1, default_missing_value = "SERVICE", value_parser = attached)]
+    pub exit_code_from: Option<String>,
     /// Has no effect: `up` never attaches to the logs.
     #[arg(long, short)]
     pub detach: bool,
@@ -296,6 +360,12 @@ pub struct UpArgs {
 
 impl UpArgs {
     pub const FAILURES_MAX: u32 = 3;
+}
+
+fn attached(_: &str) -> Result<String, &'static str> {
+    Err(
+        "`up` does not attach. `clusterctl compose run --rm SERVICE` starts what a service depends on, and exits with its code",
+    )
 }
 
 fn replicas(text: &str) -> Result<(String, u32), &'static str> {

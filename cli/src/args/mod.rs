@@ -41,7 +41,7 @@ use base::time::Timestamp;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-pub use self::compose::{BuildArgs, ComposeVerb, ConfigFormat, ProjectArgs, UpArgs};
+pub use self::compose::{BuildArgs, ComposeVerb, ConfigFormat, EnvVerb, ProjectArgs, UpArgs};
 pub use self::compose_containers::{
     ConfigLists, DownArgs, FormatArgs, OneOffArgs, ProcessArgs, PsArgs, ReplicaArg, RmArgs, ServiceLogsArgs,
     StartArgs, StopArgs,
@@ -140,6 +140,10 @@ pub struct ClientArgs {
         help_heading = "Connection and output options"
     )]
     pub output: Output,
+    /// Allow what a protected project refuses: deleting data, restarting a service that has data, and removing a password or a
+    /// mirror. A rollback then also removes the passwords that its release did not have.
+    #[arg(long, global = true, hide_short_help = true, help_heading = "Connection and output options")]
+    pub override_protection: bool,
 }
 
 /// The format of results.
@@ -330,7 +334,8 @@ A master that lost its data directory joins again under its old name and replace
         after_help = "Example:\n  clusterctl rollback /shop/web\n\nWithout a version it is the last one that \
                             worked and differs from the current one. The number of tasks stays, or is that from before the \
                             release if a failure has stopped it, unless the version differs in nothing else.\n\nA group gets \
-                            all definitions of the release, and apps that were added since are removed. No data is deleted."
+                            all definitions, images, secrets and jobs of the release, and apps that were added since are removed. No data is \
+                            deleted, and routes keep their passwords."
     )]
     Rollback {
         /// App or group id.
@@ -338,6 +343,9 @@ A master that lost its data directory joins again under its old name and replace
         /// The version, or the number of a group's release, as `clusterctl versions` shows it.
         #[arg(id = "to_version", value_name = "VERSION")]
         version: Option<String>,
+        /// Change nothing; show what would change.
+        #[arg(long)]
+        plan: bool,
         #[command(flatten)]
         wait: WaitArgs,
     },

@@ -14,11 +14,11 @@ pub struct DataArgs {
     /// Start with empty volumes, although the local Docker has some of the project.
     #[arg(long, conflicts_with = "take_over")]
     pub start_empty: bool,
-    /// Where both sides have changed this file, or files in this folder, overwrite the cluster's.
+    /// Where both sides have changed this file, or files in this folder, overwrite the cluster's. Also takes the name of a secret.
     #[arg(long, value_name = "PATH", value_parser = local_path)]
     pub keep_local: Vec<PathBuf>,
     /// Where both sides have changed this file, or files in this folder, keep the cluster's. Also skips the edits of files there that
-    /// git doesn't track.
+    /// git doesn't track. Also takes the name of a secret.
     #[arg(long, value_name = "PATH", value_parser = local_path)]
     pub keep_cluster: Vec<PathBuf>,
 }

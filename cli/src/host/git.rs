@@ -13,3 +13,10 @@ pub fn head(directory: &Path) -> Option<(String, bool)> {
     let commit = status.lines().find_map(|line| line.strip_prefix("# branch.oid "))?;
     (commit != "(initial)").then(|| (commit.to_owned(), status.lines().any(|line| !line.starts_with('#'))))
 }
+
+/// Whether the commits after this one have changed anything in a directory but its Compose files. False if Git cannot tell.
+pub fn has_changed_since(directory: &Path, commit: &str) -> bool {
+    let mut git = Command::new("git");
+    git.args(["diff", "--quiet", "--end-of-options", commit, "HEAD", "--", ".", ":!*compose*.y*ml"]);
+    git.current_dir(directory).output().is_ok_and(|output| output.status.code() == Some(1))
+}

@@ -171,8 +171,8 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
             return apps::scale(master, output, &app, instances, &wait).await;
         }
         Verb::Restart { app, wait } => return apps::restart(master, output, &app, &wait).await,
-        Verb::Rollback { app, version, wait } => {
-            return apps::rollback(master, output, &app, version, &wait).await;
+        Verb::Rollback { app, version, plan, wait } => {
+            return apps::rollback(master, output, &app, version, plan, &wait).await;
         }
         Verb::Remove { ids, group: true, wipe, wait } => {
             return apps::remove_groups(master, output, &ids, wipe, &wait).await;

@@ -49,6 +49,9 @@ described_objects! {
         /// Extension: the instances that have exited and stay without a task because of `restart`, if there are any.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub finished: Option<FinishedInstances>,
+        /// Extension: how the runs of an app with a `schedule` stand.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub scheduled_runs: Option<ScheduledRunsInfo>,
         /// Extension: the last failure of any kind.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub last_failure: Option<FailureInfo>,
@@ -74,6 +77,18 @@ described_objects! {
         /// Those whose task has exited with 0.
         pub succeeded: u32,
         pub failed: u32,
+    }
+
+    /// The runs of an app with a `schedule`.
+    pub struct ScheduledRunsInfo {
+        /// The next planned start; `null` while the app has no instances.
+        pub next_at: Option<Timestamp>,
+        /// Since when a run is under way.
+        pub due_since: Option<Timestamp>,
+        /// When the last run ended.
+        pub ended_at: Option<Timestamp>,
+        /// Whether that run has failed.
+        pub failed: bool,
     }
 
     /// A list of apps.

@@ -1,6 +1,14 @@
 //! The releases of groups, their expiry, and the secrets that a release brings along.
 
+use std::collections::BTreeMap;
+
 use base::time::Timestamp;
+use serde_json::Value;
+
+use crate::{ChangePlan, GroupPlan};
+
+/// The header, with the value `true`, that lets a request touch what is protected.
+pub const OVERRIDE_PROTECTION: &str = "x-gantry-override-protection";
 
 described_objects! {
     /// The releases of a group.
@@ -10,6 +18,10 @@ described_objects! {
         pub releases: Vec<GroupReleaseInfo>,
         /// The groups that expire, of this one and those in and around it.
         pub expiries: Vec<ExpiryInfo>,
+        /// The protected group that this one is, or is in.
+        pub protected: Option<String>,
+        /// Whether all masters take `PUT /v1/release`.
+        pub takes_releases: bool,
     }
 
     /// Who has made a release, from what, and why.
@@ -41,6 +53,8 @@ described_objects! {
         pub current: bool,
         /// Whether one of the versions that it has made has failed.
         pub failed: bool,
+        /// Whether a later release has gone back to one before it.
+        pub rolled_back: bool,
     }
 
     /// A group that is removed with its data after a while.
@@ -61,6 +75,85 @@ described_objects! {
         pub apps: Vec<String>,
         /// The apps that were added since, and are removed.
         pub removed: Vec<String>,
+    }
+
+    /// All that a release changes.
+    pub struct ReleaseDocument {
+        /// Whole definitions of apps. With `name` they may also be groups.
+        pub apps: Vec<Value>,
+        /// Each comes after the jobs that it depends on.
+        pub jobs: Vec<Value>,
+        /// The ids of the apps to remove.
+        pub remove: Vec<String>,
+        /// With this key, an app's tasks are replaced whenever one of its secrets has changed.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub secrets: Option<Vec<ReleasedSecret>>,
+        pub images: Vec<ReleasedImage>,
+    }
+
+    /// The value of a secret in a release.
+    #[schemars(inline)]
+    pub struct ReleasedSecret {
+        pub name: String,
+        /// In base64.
+        pub value: String,
+        /// The age of the value. It is outdated if `PUT /v1/secrets` has saved another one since.
+        pub age_millis: Option<u64>,
+        /// Takes the value even if it is outdated. Otherwise the release is refused then.
+        pub force: bool,
+    }
+
+    /// An uploaded image that gets its name with a release.
+    #[schemars(inline)]
+    pub struct ReleasedImage {
+        pub name: String,
+        pub group: String,
+        pub tree: String,
+        pub image_id: String,
+        pub content_id: Option<String>,
+    }
+
+    /// What a release or a rollback would do.
+    pub struct ReleasePlan {
+        #[serde(flatten)]
+        pub plan: ChangePlan,
+        #[schemars(with = "Vec<Value>")]
+        pub groups: Vec<GroupPlan>,
+        /// The number of the release to which a rollback would return.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub release: Option<u64>,
+        #[serde(flatten)]
+        pub effects: ReleaseEffects,
+    }
+
+    /// What would change besides the fields of apps.
+    #[schemars(inline)]
+    pub struct ReleaseEffects {
+        pub created_secrets: Vec<String>,
+        pub changed_secrets: Vec<String>,
+        /// Those for which the cluster has a newer value, so that the release would be refused.
+        pub outdated_secrets: Vec<String>,
+        /// The names that would stand for another image.
+        pub changed_images: Vec<String>,
+        pub changed_jobs: Vec<String>,
+        pub removed_jobs: Vec<String>,
+        pub added_routes: Vec<String>,
+        pub removed_routes: Vec<String>,
+        /// The routes whose passwords a rollback keeps, although its release had none.
+        pub kept_passwords: Vec<String>,
+        /// The apps with data whose tasks would be replaced.
+        pub restarted_with_data: Vec<String>,
+    }
+
+    /// The variables of a group, by their names. `db.env:USER` is one for the env file `db.env`.
+    pub struct VariableList {
+        pub variables: BTreeMap<String, String>,
+    }
+
+    /// A change of the variables of a group.
+    pub struct VariableChanges {
+        pub set: BTreeMap<String, String>,
+        pub unset: Vec<String>,
     }
 
     /// What has become of a value that was offered for a secret. If all are false, the secret had that value already.

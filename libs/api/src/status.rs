@@ -109,6 +109,9 @@ described_objects! {
         /// The instances that have exited and stay without a task because of `restart`, if there are any.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub finished: Option<FinishedInstances>,
+        /// Only for an app with a `schedule`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub scheduled_runs: Option<crate::ScheduledRunsInfo>,
         /// Absent without health checks.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub tasks_healthy: Option<usize>,

@@ -8,6 +8,9 @@ described_objects! {
     /// Persistent volumes.
     pub struct VolumeList {
         pub volumes: Vec<VolumeInfo>,
+        /// For a token of a group: the ids of the volumes of other groups that its policy lets it mount.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub granted: Vec<String>,
     }
 
     /// The host names of the agents that have answered about a host path.

@@ -6,4 +6,7 @@ mod project;
 pub mod translate;
 
 pub use error::ComposeError;
-pub use project::{Options, Project, is_compose_file, load, load_from_memory, pinned_context, project_name};
+pub use project::{
+    EnvFile, Options, Project, env_file, is_compose_file, load, load_from_memory, pinned_context,
+    project_name,
+};

@@ -149,6 +149,14 @@ pub enum Mutant {
     StaleMaintenance,
     /// A release records only the apps that its change names.
     PartialRelease,
+    /// A release that is refused leaves its secrets and images behind.
+    HalfRelease,
+    /// Old tasks get the secret of a release that has not replaced them.
+    LeakSecret,
+    /// A protected group refuses nothing.
+    IgnoreProtection,
+    /// A scheduled start that is proposed twice happens twice.
+    RepeatScheduled,
     /// A group that exists already can be made to expire.
     ExpireExisting,
     /// A decision of the autoscaler is applied although the app has changed since.

@@ -697,11 +697,12 @@ fn check_trust(state: &State, found: &mut Vec<String>) {
 }
 
 fn check_access(state: &State, found: &mut Vec<String>) {
-    let Access { requires_tokens: _, tokens, policies, quotas, secrets, audit } = &state.access;
+    let Access { requires_tokens: _, tokens, policies, quotas, secrets, protected, audit } = &state.access;
     for (count, max, what) in [
         (tokens.len(), ACCESS_TOKENS_MAX, "access tokens"),
         (policies.len(), GROUP_POLICIES_MAX, "policies"),
         (quotas.len(), QUOTAS_MAX, "quotas"),
+        (protected.len(), GROUP_POLICIES_MAX, "protected groups"),
         (secrets.len(), SECRETS_MAX, "secrets"),
         (audit.changes.len(), AUDIT_CHANGES_MAX, "audited changes"),
         (audit.refusals.len(), AUDIT_REFUSALS_MAX, "audited refusals"),

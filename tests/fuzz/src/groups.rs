@@ -45,7 +45,14 @@ fn change(state: &mut State, group: GroupId, update: GroupUpdate) -> Vec<Outcome
         GroupUpdate::Scale(factor) => GroupRequest::Scale { group, factor },
         GroupUpdate::RollBack(version) => GroupRequest::RollBack { group, version },
     };
-    let change = GroupDeploy { deploy, request, address: GroupId::root(), if_match: None, release: None };
+    let change = GroupDeploy {
+        parts: Default::default(),
+        deploy,
+        request,
+        address: GroupId::root(),
+        if_match: None,
+        release: None,
+    };
     cluster::apply(state, vec![Command::Group(GroupCommand::Deploy(Box::new(change)))])
 }
 

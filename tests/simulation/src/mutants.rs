@@ -92,6 +92,10 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::SharedApiHost), 30),
     (SimMutant::Master(MasterMutant::ForgetTraefik), 30),
     (SimMutant::Master(MasterMutant::PartialRelease), 10),
+    (SimMutant::Master(MasterMutant::HalfRelease), 10),
+    (SimMutant::Master(MasterMutant::LeakSecret), 10),
+    (SimMutant::Master(MasterMutant::IgnoreProtection), 10),
+    (SimMutant::Master(MasterMutant::RepeatScheduled), 10),
     (SimMutant::Master(MasterMutant::ExpireExisting), 10),
     (SimMutant::Master(MasterMutant::IgnoreRenewal), 20),
     (SimMutant::Master(MasterMutant::ConfuseChannels), 20),
@@ -121,6 +125,10 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | OverwriteMirror
                 | StaleScaling
                 | PartialRelease
+                | HalfRelease
+                | LeakSecret
+                | IgnoreProtection
+                | RepeatScheduled
                 | ExpireExisting
                 | IgnoreRenewal
                 | ConfuseChannels

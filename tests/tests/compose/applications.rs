@@ -33,6 +33,12 @@ const WORDPRESS: DebianSystem = DebianSystem {
     images: &["mariadb", "wordpress"],
 };
 
+const PROXIED: DebianSystem = DebianSystem {
+    name: "proxied",
+    packages: "nginx-light,postgresql,redis-server",
+    images: &["nginx", "tls-postgres", "plain-redis"],
+};
+
 /// A cluster, and the copy of a project that it runs.
 struct DeployedApplication<'a> {
     cluster: SeparateMachines,
@@ -268,5 +274,43 @@ fn five_commands_take_bare_machines_to_flask_over_https() -> anyhow::Result<()> 
         machines.iter().try_for_each(|machine| {
             stores_a_note("https://notes.internal", &https(&ca, "notes.internal", machine.ip))
         })
+    })
+}
+
+#[test]
+fn traefik_finds_nginx_postgres_reads_its_key_and_up_starts_redis_again() -> anyhow::Result<()> {
+    PROXIED.download()?;
+    let traefik = packages::from_conda("traefik")?;
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        PROXIED.build_images()?;
+        // The shell brings the loader, which `ldd` doesn't list for Traefik.
+        harness::docker::create_image_of_programs("gantry-test/traefik", &[traefik, "/bin/sh".into()])?;
+        succeeding(Command::new("cp").arg("-r").arg(fixture("projects/proxied")).arg(scratch))?;
+        let directory = &scratch.join("proxied");
+        let key = "openssl req -x509 -nodes -subj /CN=db -keyout server.key -out server.crt && chmod 600 server.key && \
+                   chown $(docker run --rm --network none gantry-test/nginx id -u postgres) server.key";
+        succeeding(Command::new("sh").args(["-c", key]).current_dir(directory))?;
+        cluster.start()?;
+        cluster.run(&["network", "enable"])?;
+        let application = DeployedApplication { cluster, directory };
+        let (site, host) =
+            (format!("http://{}:8000", application.ip(2)), ["-H".to_owned(), "Host: shop.test".to_owned()]);
+        application.run(&["up", "--push"])?;
+        wait_for_text(&site, &host, "nginx")?;
+
+        let _closes_the_connection = application.run(&["exec", "-T", "cache", "redis-cli", "shutdown"]);
+        wait_for("the end of Redis", || Ok(application.cluster.app("/proxied/cache")?["tasksRunning"] == 0))?;
+        succeeding(application.compose(&["up"])?.env("RELEASE", "2"))?;
+        wait_until("Redis", || application.run(&["exec", "-T", "cache", "redis-cli", "ping"]))?;
+        wait_for_text(&site, &host, "nginx")?;
+
+        let tasks = application.cluster.tasks()?;
+        let home = tasks
+            .iter()
+            .find(|task| task["appId"] == "/proxied/proxy")
+            .and_then(|task| task["host"].as_str());
+        application.cluster.run(&["agents", "drain", home.context("the proxy has no task")?])?;
+        wait_for_text(&site, &host, "nginx")
     })
 }

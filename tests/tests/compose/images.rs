@@ -97,20 +97,20 @@ fn an_older_build_needs_asking_for_and_a_changed_file_outlives_its_task() -> any
         cluster.start()?;
         create_shell()?;
         let text = format!(
-            "name: shop\nservices: {{web: {{image: app, build: app, volumes: ['./a.db:/a.db'], {QUICK}}}}}"
+            "name: shop\nservices: {{web: {{image: app, build: app, volumes: ['./a.log:/a.log'], {QUICK}}}}}"
         );
         fs::write(scratch.join("compose.yaml"), text)?;
-        fs::write(scratch.join("a.db"), "first\n")?;
+        fs::write(scratch.join("a.log"), "first\n")?;
         let in_task = |script: &str| cluster.run(&["exec", "/shop/web", "--", "sh", "-c", script]);
         build(scratch, 1)?;
         write_sources(scratch, 2)?;
         cluster.run(&["compose", "build"])?;
         cluster.run(&["compose", "up"])?;
 
-        in_task("echo order >>/a.db; echo row >/db/data/f")?;
+        in_task("echo order >>/a.log; echo row >/db/data/f")?;
         wait_until("the warning", || {
             let status = cluster.run(&["status", "/shop/web"])?;
-            ensure!(status.contains("changed its own copy of /a.db"), "{status}");
+            ensure!(status.contains("changed its own copy of /a.log"), "{status}");
             Ok(())
         })?;
         let copies = cluster.get("/v1/volume-copies")?;
@@ -122,8 +122,8 @@ fn an_older_build_needs_asking_for_and_a_changed_file_outlives_its_task() -> any
         build(scratch, 1)?;
         assert!(cluster.run(&["compose", "up", "--no-build"])?.contains("the cluster keeps its app"));
         assert_eq!(in_task("echo $RELEASE")?, "2\n");
-        cluster.run(&["compose", "up", "--build"])?;
-        assert_eq!(in_task("echo $RELEASE; cat /a.db /db/data/f")?, "1\nfirst\nrow\n");
+        cluster.run(&["compose", "up", "--build", "--keep-local", "a.log"])?;
+        assert_eq!(in_task("echo $RELEASE; cat /a.log /db/data/f")?, "1\nfirst\nrow\n");
 
         cluster.run(&["compose", "down", "--rmi", "all"])?;
         assert_eq!(cluster.get("/v1/images")?["images"], json!([]));

@@ -3,7 +3,6 @@
 use std::process::Command;
 
 use anyhow::Context;
-use harness::cargo::{self, run_command};
 use harness::packages;
 
 /// Returns a command that runs Compose: `$GANTRY_COMPOSE`, or conda-forge's build, since Debian 12 has only version 1. The first call
@@ -12,12 +11,7 @@ pub fn compose() -> anyhow::Result<Command> {
     if let Some(program) = std::env::var_os("GANTRY_COMPOSE") {
         return Ok(Command::new(program));
     }
-    let folder = cargo::root().join("target/docker-compose");
-    let program = folder.join("bin/docker-compose");
-    if !program.exists() {
-        let args = ["create", "--yes", "--quiet", "--channel", "conda-forge", "docker-compose", "--prefix"];
-        packages::download(|| run_command(Command::new("micromamba").args(args).arg(&folder)))
-            .context("install micromamba, or set GANTRY_COMPOSE to the path of Compose 2 or later")?;
-    }
+    let program = packages::from_conda("docker-compose")
+        .context("install micromamba, or set GANTRY_COMPOSE to the path of Compose 2 or later")?;
     Ok(Command::new(program))
 }

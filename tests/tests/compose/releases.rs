@@ -78,7 +78,7 @@ impl Pipeline {
 }
 
 #[test]
-fn a_rollback_restores_images_and_files_but_neither_data_nor_secrets() -> anyhow::Result<()> {
+fn a_rollback_restores_images_and_files_but_undoes_neither_writes_nor_a_rotation() -> anyhow::Result<()> {
     in_namespace(|scratch| {
         let ci = Pipeline::start(scratch)?;
         let git = "git init -q && git add . && git -c user.name=a -c user.email=a@b commit -qm a && git rev-parse HEAD";
@@ -86,21 +86,25 @@ fn a_rollback_restores_images_and_files_but_neither_data_nor_secrets() -> anyhow
         ci.run("compose -p shop-pr-1 up")?;
         assert!(replaced_by(&ci.cluster, || ci.run("compose -p shop-pr-1 up -m <again>"))?.is_empty());
 
-        let tag = |from, to| succeeding(Command::new("docker").args(["tag", from, to]));
-        tag("shop-pr-1-web", "first")?;
         ci.cluster.exchange("PUT", "/v1/secrets/shop-pr-1/key", b"fresh")?;
         let larger = format!("{SHOP}  worker: {{<<: *web, x-routes: []}}");
         ci.write(&[("compose.yaml", &SHOP.replace("port: 80}", "port: 80, basicAuth: {secret: key}}"))])?;
-        ci.refuse("compose -p shop-pr-1 up", "your passwords in shop-pr-1/key may be outdated")?;
+        ci.refuse("compose -p shop-pr-1 up", "shop-pr-1/key has a newer value")?;
         ci.write(&[("code", "code2 "), ("conf", "conf2 "), ("key", "leaked"), ("compose.yaml", &larger)])?;
-        let said = ci.run("compose -p shop-pr-1 up --build")?;
-        assert!(said.contains("shop-pr-1/key keeps its value"), "{said}");
+        ci.refuse("compose -p shop-pr-1 up --build", "--keep-cluster shop-pr-1/key")?;
+        ci.run("compose -p shop-pr-1 up --keep-cluster shop-pr-1/key")?;
         ci.run("exec /shop-pr-1/web -- cp /code /data/row")?;
         let contents = "exec /shop-pr-1/web -- cat /code /conf /data/row /run/secrets/key";
         assert_eq!(ci.run(contents)?, "code2 conf2 code2 fresh");
 
         ci.refuse("rollback /shop-pr-1 9", "has no release 9")?;
-        ci.run("compose -p shop-pr-1 rollback")?;
+        let plan = ci.run("compose -p shop-pr-1 rollback --plan")?;
+        assert!(
+            plan.contains("to release 2") && plan.contains("shop-pr-1-web:latest would be replaced"),
+            "{plan}"
+        );
+        assert!(ci.run("compose -p shop-pr-1 rollback")?.contains("Service worker  Removed"));
+        ci.refuse("compose -p shop-pr-1 rollback", "nor been rolled back")?;
         assert_eq!(ci.run(contents)?, "code1 conf1 code2 fresh");
         let list: Value = serde_json::from_str(&ci.run("versions /shop-pr-1 -o json")?)?;
         let column = |key: &str| Value::from_iter((0..4).map(|row| list["releases"][row][key].clone()));
@@ -112,16 +116,161 @@ fn a_rollback_restores_images_and_files_but_neither_data_nor_secrets() -> anyhow
         let page = ci.cluster.exchange("GET", "/ui/apps?group=/shop-pr-1", b"")?;
         assert!(page.body.contains("&lt;again&gt;"));
 
-        tag("shop-pr-1-web", "second")?;
-        tag("first", "shop-pr-1-web")?;
-        ci.refuse("compose -p shop-pr-1 up --no-build", "was rolled back")?;
-        tag("second", "shop-pr-1-web")?;
-
         ci.write(&[("key", "newest")])?;
         assert!(ci.run("compose -p shop-pr-1 up --plan")?.contains("shop-pr-1/key would be changed"));
         assert!(ci.run("compose -p shop-pr-1 up")?.contains("shop-pr-1/key is changed"));
         assert_eq!(ci.run(contents)?, "code2 conf2 code2 newest");
+        ci.run("compose -p shop-pr-1 rollback")?;
+        assert_eq!(ci.run(contents)?, "code1 conf1 code2 fresh");
+
+        let git = "git add . && git -c user.name=a -c user.email=a@b commit -qm b";
+        ci.run("compose -p shop-pr-1 up --no-wait")?;
+        ci.write(&[("code", "code3 ")])?;
+        succeeding(Command::new("sh").args(["-c", git]).current_dir(&ci.checkout))?;
+        assert!(
+            ci.run("compose -p shop-pr-1 up -m unbuilt")?
+                .contains(&format!("still the build of {commit:.10}"))
+        );
         Ok(())
+    })
+}
+
+const TEAM: &str = r#"
+volumes: {data: {}}
+secrets: {key: {file: ./key}}
+x-app: &app
+  {build: ., command: sleep 1000, restart: always, stop_grace_period: 0s, secrets: [key], deploy: {update_config: {monitor: 1s}}}
+services:
+  db: {<<: *app, secrets: [], env_file: db.env, environment: {SITE: '${SITE:?}'}, volumes: ['data:/data']}
+  migrate: {<<: *app, restart: 'no', command: sh -c 'exit $FAILS'}
+  web: {<<: *app, depends_on: {migrate: {condition: service_completed_successfully}}}
+  worker: *app
+"#;
+
+#[test]
+fn production_gets_neither_the_variables_nor_the_failed_secrets_of_a_laptop() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let ci = Pipeline::start(scratch)?;
+        let compose = |line: &str| ci.run(&format!("compose -p shop-pr-1 {line}"));
+        let live =
+            [("key", "live"), (".env", "\u{feff}SITE='pro$d'\r\nFAILS=0\r\n"), ("db.env", "USER=shop")];
+        ci.write(&[&[("compose.yaml", TEAM)], &live[..]].concat())?;
+        compose("env import .env")?;
+        compose("env import db.env")?;
+        assert_eq!(compose("env list --values")?, "FAILS=\"0\"\nSITE=\"pro\\$d\"\ndb.env:USER=\"shop\"\n");
+        ci.refuse("compose -p shop env list", "/shop-pr-*")?;
+        compose("up")?;
+        let hosts = std::collections::BTreeSet::from_iter(
+            ci.cluster.tasks()?.iter().map(|task| task["host"].to_string()),
+        );
+        assert_eq!(hosts.len(), 1, "a project stays on one machine");
+
+        ci.write(&[(".env", "SITE=development\nDEBUG=1"), ("db.env", "USER=me")])?;
+        let mut said = String::new();
+        assert!(replaced_by(&ci.cluster, || compose("up").inspect(|text| said.clone_from(text)))?.is_empty());
+        assert!(
+            said.contains("win over your values of SITE, USER") && said.contains("no value for DEBUG"),
+            "{said}"
+        );
+        live.iter().try_for_each(|(name, _)| fs::remove_file(ci.checkout.join(name)))?;
+        assert!(replaced_by(&ci.cluster, || compose("up"))?.is_empty(), "a clean checkout deploys the same");
+        let audit = ci.cluster.run(&["audit"])?;
+        assert!(
+            audit.contains("shop-pr-1 (db.env:USER)") && audit.contains("GET /v1/variables/shop-pr-1"),
+            "{audit}"
+        );
+
+        ci.write(&[("key", "development")])?;
+        compose("env set FAILS=1")?;
+        ci.refuse("compose -p shop-pr-1 up", "differs from the secret shop-pr-1/key")?;
+        let said = failing(&mut ci.command("compose -p shop-pr-1 up --keep-local key")?)?;
+        assert!(said.contains("`clusterctl rollback /shop-pr-1`"), "{said}");
+        let key = || ci.run("exec /shop-pr-1/web -- cat /run/secrets/key");
+        let before = ci.cluster.running_tasks()?;
+        let web = before.iter().find(|id| id.contains("_web.")).context("no task of web")?;
+        ci.run(&format!("kill {web}"))?;
+        wait_until("the next task of the old release", || {
+            ensure!(ci.cluster.running_tasks()?.iter().any(|id| id.contains("_web.") && id != web));
+            assert_eq!(key()?, "live");
+            Ok(())
+        })?;
+        ci.write(&[("key", "live")])?;
+        compose("env set FAILS=0")?;
+        compose("up --keep-local key")?;
+        assert_eq!(ci.run("exec /shop-pr-1/worker -- cat /run/secrets/key")?, "live");
+
+        compose("protect")?;
+        compose("env set SITE=other")?;
+        for line in ["up", "restart db", "stop", "down -v"] {
+            ci.refuse(&format!("compose -p shop-pr-1 {line}"), "is protected")?;
+            compose("start")?;
+        }
+        for line in ["volumes backup /shop-pr-1/data data.tar", "secret remove shop-pr-1/key"] {
+            ci.refuse(line, "is protected")?;
+        }
+        assert_eq!(ci.cluster.exchange("DELETE", "/v2/apps/shop-pr-1/db", b"")?.status, 409);
+        assert!(compose("up --plan")?.contains("/shop-pr-1/db changes"));
+        assert_eq!(replaced_by(&ci.cluster, || compose("up --override-protection"))?, ["/shop-pr-1/db"]);
+        compose("down --override-protection")?;
+        ci.refuse("volumes remove /shop-pr-1/data", "delete data of /shop-pr-1/data")
+    })
+}
+
+const NIGHTLY: &str = r#"
+volumes: {data: {}}
+x-app: &app {build: ., restart: always, stop_grace_period: 0s, volumes: ['data:/data'], deploy: {update_config: {monitor: 0s}}}
+services:
+  web: {<<: *app, command: sleep 1000}
+  report:
+    <<: *app
+    command: sh -c 'cat /code; sleep 4; cat /code >>/data/runs; test ! -e /data/broken'
+    x-schedule: {cron: '${CRON:-0 3 29 2 *}', timezone: Asia/Kolkata}
+"#;
+
+#[test]
+fn a_scheduled_service_runs_at_its_times_with_the_release_and_its_failure_is_a_problem() -> anyhow::Result<()>
+{
+    in_namespace(|scratch| {
+        let ci = Pipeline::start(scratch)?;
+        let compose = |line: &str| ci.run(&format!("compose -p shop-pr-1 {line}"));
+        let shows = |line: &str, text: &str| {
+            wait_until(text, || {
+                let shown = super::outcome(&mut ci.command(line)?)?.1;
+                ensure!(shown.contains(text), "{shown}");
+                Ok(())
+            })
+        };
+        let (runs, ps) = ("exec /shop-pr-1/web -- cat /data/runs", "compose -p shop-pr-1 ps");
+        ci.write(&[("compose.yaml", NIGHTLY)])?;
+        assert!(compose("up")?.contains("Service report  Scheduled"));
+        shows(ps, "next run in")?;
+        compose("stop")?;
+        assert!(!ci.run(ps)?.contains("next run in"));
+        compose("start")?;
+        shows(ps, "next run in")?;
+
+        // A release lets the present run finish.
+        ci.write(&[("code", "code2 ")])?;
+        compose("build")?;
+        ci.run("restart /shop-pr-1/report")?;
+        shows("compose -p shop-pr-1 logs report", "code1")?;
+        compose("up")?;
+        shows(ps, "last run succeeded")?;
+        assert_eq!(ci.run(runs)?, "code1 ");
+
+        ci.run("exec /shop-pr-1/web -- cp /code /data/broken")?;
+        ci.run("restart /shop-pr-1/report")?;
+        shows("status", "its last run has failed")?;
+        assert!(ci.cluster.exchange("GET", "/ui/project/shop-pr-1", b"")?.body.contains("next run"));
+        compose("rollback")?;
+        ci.run("restart /shop-pr-1/report")?;
+        shows(runs, "code1 code2 code1 ")?;
+
+        ci.write(&[(".env", "CRON=* * * * *")])?;
+        assert!(ci.run("compose -p shop-pr-2 up --expires 1h")?.contains("a preview does not run report"));
+        compose("up")?;
+        shows(runs, "code1 code2 code1 code2")?;
+        ci.refuse("exec /shop-pr-2/web -- cat /data/runs", "No such file")
     })
 }
 

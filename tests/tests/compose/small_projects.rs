@@ -170,3 +170,93 @@ fn a_refused_project_changes_nothing_and_says_how_to_get_it_accepted() -> anyhow
         Ok(())
     })
 }
+
+const FILES: &str = r#"
+x-quick: &quick {image: gantry-test/shell, command: sleep 1000, stop_grace_period: 0s, deploy: {update_config: {monitor: 0s}}}
+services:
+  app: {<<: *quick, environment: {V: $V}, volumes: ['./app.db:/app.db', './notes:/notes', './server.key:/key:ro']}
+  named: {<<: *quick, image: gantry-test/named, volumes: ['./server.key:/key:ro']}
+  server: {<<: *quick, command: "sh -c 'until test -s /end; do sleep 0.1; done; : >/end'"}
+  seed: {image: gantry-test/shell, command: sh -c 'echo run >>/seeds/runs', volumes: ['seeds:/seeds'], deploy: {update_config: {monitor: 1s}}}
+  export: {<<: *quick, profiles: [tools], volumes: ['./backups:/backups', 'seeds:/seeds']}
+volumes: {seeds: {}}
+"#;
+
+#[test]
+fn mounted_files_keep_their_owners_and_what_is_written_to_them() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        let programs =
+            ["sh", "cat", "sleep", "stat"].into_iter().map(|name| docker::which(name).context(name));
+        docker::create_image_of_programs(
+            "gantry-test/shell",
+            &programs.collect::<anyhow::Result<Vec<_>>>()?,
+        )?;
+        let (cluster, shop) = (start(scratch, "docker")?, scratch.join("shop"));
+        let named = ("Dockerfile", "FROM gantry-test/shell\nCOPY passwd /etc/\nUSER db");
+        write_project(
+            &shop,
+            &[("compose.yaml", FILES), ("app.db", "old"), ("notes", "old"), (".env", "V=1"), named],
+        )?;
+        write_project(&shop, &[("passwd", "db:x:999:999::/:/bin/sh\n"), ("server.key", "key")])?;
+        let prepare =
+            "chown 999:999 server.key && chmod 600 server.key && docker build -qt gantry-test/named .";
+        succeeding(Command::new("sh").args(["-c", prepare]).current_dir(&shop))?;
+        let compose = |args: &[&str]| {
+            let mut command = cluster.clusterctl(&[&["compose"], args].concat());
+            command.current_dir(&shop);
+            command
+        };
+        let shell = |service, script| succeeding(&mut compose(&["exec", "-T", service, "sh", "-c", script]));
+        succeeding(&mut compose(&["up"]))?;
+        assert_eq!(
+            [shell("app", "stat -c %u:%a /key")?, shell("named", "stat -c %u:%a /key")?],
+            ["999:400\n"; 2]
+        );
+
+        shell("app", "echo rows >/app.db; echo note >/notes")?;
+        write_project(&shop, &[(".env", "V=2")])?;
+        let refusal = failing(&mut compose(&["up"]))?;
+        let advice =
+            refusal.split('`').find(|it| it.starts_with("clusterctl")).with_context(|| refusal.clone())?;
+        succeeding(&mut cluster.clusterctl(&Vec::from_iter(advice.split(' ').skip(1))))?;
+        let kept = FILES
+            .replace("'./notes:/notes'", "{type: bind, source: ./notes, target: /notes, x-persistent: true}");
+        write_project(&shop, &[("compose.yaml", &kept)])?;
+        succeeding(&mut compose(&["up"]))?;
+        assert_eq!(shell("app", "echo $V; cat /app.db /notes")?, "2\nrows\nnote\n");
+        fs::remove_file(shop.join("app.db"))?;
+        assert!(
+            replaced_by(&cluster, || succeeding(&mut compose(&["up"])))?
+                .iter()
+                .all(|app| app == "/shop/seed")
+        );
+
+        shell("server", "echo rows >/own; echo now >/end")?;
+        harness::wait_until("the exit", || {
+            anyhow::ensure!(succeeding(&mut compose(&["ps", "-a", "server"]))?.contains("1 completed"));
+            Ok(())
+        })?;
+        succeeding(&mut compose(&["up"]))?;
+        assert_eq!(shell("server", "cat /own")?, "rows\n");
+
+        harness::wait_until("one run of the seed for each `up`", || {
+            let runs = succeeding(&mut compose(&["run", "--rm", "export", "cat", "/seeds/runs"]))?;
+            anyhow::ensure!(runs.matches("run\n").count() == 4, "{runs}");
+            Ok(())
+        })?;
+
+        for content in ["first", "second"] {
+            succeeding(&mut compose(&[
+                "run",
+                "--rm",
+                "export",
+                "sh",
+                "-c",
+                &format!("echo {content} >/backups/dump"),
+            ]))?;
+            assert_eq!(fs::read_to_string(shop.join("backups/dump"))?.trim(), content);
+        }
+        Ok(())
+    })
+}

@@ -15,6 +15,13 @@ class Site(h.BaseHTTPRequestHandler):
         self.end_headers()
 h.ThreadingHTTPServer(('', int(os.environ['PORT'])), Site).serve_forever()";
 
+fn broken() -> anyhow::Result<Value> {
+    let mut broken = shop("broken", 1)?;
+    (broken["cmd"], broken["env"]) = (json!("exec python3 -c \"$CODE\""), json!({"CODE": BROKEN}));
+    broken["healthChecks"][0]["path"] = json!("/up");
+    Ok(broken)
+}
+
 #[test]
 fn errors_behind_a_passing_check_are_a_problem_whose_advice_ends_them() -> anyhow::Result<()> {
     let cluster = ProcessCluster::new()?;
@@ -22,10 +29,7 @@ fn errors_behind_a_passing_check_are_a_problem_whose_advice_ends_them() -> anyho
     let _daemon = agent.start(&[])?;
     deploy(&cluster, &shop("good", 1)?)?;
     agent.wait_for_answer("good")?;
-    let mut broken = shop("broken", 1)?;
-    (broken["cmd"], broken["env"]) = (json!("exec python3 -c \"$CODE\""), json!({"CODE": BROKEN}));
-    broken["healthChecks"][0]["path"] = json!("/up");
-    deploy(&cluster, &broken)?;
+    deploy(&cluster, &broken()?)?;
 
     let visit = || {
         let _may_fail = agent.ask();
@@ -44,4 +48,25 @@ fn errors_behind_a_passing_check_are_a_problem_whose_advice_ends_them() -> anyho
         ensure!(problem.is_none(), "{problem:?}");
         Ok(())
     })
+}
+
+#[test]
+fn auto_revert_takes_back_a_release_whose_visitors_get_errors() -> anyhow::Result<()> {
+    let cluster = ProcessCluster::new()?;
+    let (_master, agent) = (cluster.master()?, IngressAgent::new(&cluster)?);
+    let _daemon = agent.start(&[])?;
+    deploy(&cluster, &shop("good", 1)?)?;
+    agent.wait_for_answer("good")?;
+    let mut broken = broken()?;
+    broken["upgradeStrategy"]["autoRevert"] = json!(true);
+    deploy(&cluster, &broken)?;
+    wait_until("the rollback", || {
+        let _may_fail = agent.ask();
+        ensure!(
+            cluster.app(&format!("/{}/shop", faults::namespace::APP_GROUP))?["env"]["CODE"] != BROKEN,
+            "the broken definition stays"
+        );
+        Ok(())
+    })?;
+    agent.wait_for_answer("good")
 }

@@ -69,10 +69,14 @@ impl LocalTask {
         let Some(app) = self.app.clone().filter(|_| has_run && self.stays_in_place()) else { return false };
         let run_millis = exit.at.unwrap_or(cx.now).millis_since(*self.started_at.get_or_insert(cx.now));
         let mut restarts = self.report.restarts.clone().unwrap_or_default();
+        let completes = matches!(restarts.stage, RestartStage::Running | RestartStage::Unproven)
+            && (exit.code == Some(0) && !exit.engine_stopped)
+            && (app.keep_exited && app.restart.is_some() && !app.run_to_completion);
         let pause_millis = match restarts.stage {
             RestartStage::Stopping | RestartStage::Stopped => None,
             RestartStage::Restarting => Some(0),
             _ if exit.engine_stopped => Some(RETRY_MILLIS_MIN),
+            _ if completes => None,
             RestartStage::Running | RestartStage::Unproven => {
                 let is_final = |restart: spec::app::AppRestart| {
                     exit.code == Some(0) || restarts.crashes >= restart.restarts_max()
@@ -89,7 +93,11 @@ impl LocalTask {
         restarts.stage = pause_millis.map_or(RestartStage::Stopped, |_| RestartStage::Restarting);
         restarts.exit = Some(TaskExit { code: exit.code, out_of_memory: exit.out_of_memory });
         restarts.fault = exit.fault;
-        restarts.message = truncate_message(&exit_message(exit));
+        restarts.message = if completes {
+            TaskRestarts::COMPLETED.to_owned()
+        } else {
+            truncate_message(&exit_message(exit))
+        };
         self.report.restarts = Some(restarts);
         self.report.memory_kills = self.report.memory_kills.saturating_add(exit.out_of_memory.into());
         self.phase = Phase::Down;

@@ -99,7 +99,7 @@ fn base(launch: &LaunchSpec, docker: &DockerImage, data_dir_id: &str) -> Contain
     ContainerCreateBody {
         image: Some(docker.image.clone()),
         env: Some(env_list(launch)),
-        labels: Some(labels(&launch.task, data_dir_id)),
+        labels: Some(labels(launch, data_dir_id)),
         tty: app.tty,
         working_dir: app.files.iter().any(TaskFiles::is_workdir).then(|| SANDBOX.to_owned()),
         // The Engine waits this long when it stops containers itself, as at a shutdown. Its default is longer than the agent's.
@@ -136,12 +136,13 @@ fn env_list(launch: &LaunchSpec) -> Vec<String> {
     env.into_iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
 
-fn labels(task: &TaskId, data_dir_id: &str) -> HashMap<String, String> {
-    HashMap::from([
-        (DATA_DIR_LABEL.to_owned(), data_dir_id.to_owned()),
-        (TASK_LABEL.to_owned(), task.to_string()),
-        (MESOS_TASK_LABEL.to_owned(), task.to_string()),
-    ])
+pub(super) fn labels(launch: &LaunchSpec, data_dir_id: &str) -> HashMap<String, String> {
+    let task = launch.task.to_string();
+    let own = [(DATA_DIR_LABEL, data_dir_id), (TASK_LABEL, &task), (MESOS_TASK_LABEL, &task)];
+    // Proxies and log collectors name a container by these. Compose itself also wants a hash, so it leaves ours alone.
+    let of_compose = ["com.docker.compose.project", "com.docker.compose.service"];
+    let of_compose = of_compose.into_iter().filter_map(|name| Some((name, &**launch.app.labels.get(name)?)));
+    own.into_iter().chain(of_compose).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// Sets the command. `cmd` replaces the image's entrypoint by a shell, as in Mesos since MESOS-1770, and also

@@ -177,6 +177,8 @@ fn deployment_state(app: &ListedApp, stopped: &BTreeSet<&String>) -> String {
 fn running_tasks(app: &ListedApp) -> String {
     let (running, wanted) = (running_count(app), app.definition.instances);
     match app.finished.as_ref().map_or(0, |finished| u64::from(finished.succeeded)) {
+        1.. if app.scheduled_runs.as_ref().is_some_and(|runs| runs.failed) => paint(YELLOW, "run failed"),
+        1.. if app.scheduled_runs.is_some() => paint(GREEN, "scheduled"),
         done if done >= wanted.max(1) => paint(GREEN, "completed"),
         done => paint(if running + done == wanted { GREEN } else { YELLOW }, &format!("{running}/{wanted}")),
     }
@@ -263,12 +265,16 @@ pub async fn rollback(
     output: Output,
     app: &str,
     version: Option<String>,
+    only_plans: bool,
     args: &WaitArgs,
 ) -> anyhow::Result<ExitCode> {
     require_app(app)?;
     let status: AppStatus = match app_status(master, app).await {
         Err(error) if error.is::<IsGroup>() => {
-            return releases::roll_back(master, output, app, version, args).await;
+            return match releases::roll_back(master, output, app, version, only_plans).await? {
+                Some(change) => wait_for_deployment(master, output, change, args, 0).await,
+                None => Ok(ExitCode::SUCCESS),
+            };
         }
         status => status?,
     };
@@ -280,6 +286,11 @@ pub async fn rollback(
              {app}` lists all, and `clusterctl rollback {app} VERSION` rolls back to any"
         )
     })?;
+    if only_plans {
+        let document = json!({"id": status.app, "version": version});
+        let path = "/v1/plan?force=true&keepInstances=true".to_owned();
+        return crate::verbs::changes::plan::show(master, output, Method::POST, path, &document).await;
+    }
     let current = definition(master, app, &status.version.to_string()).await;
     let mut path = format!("{}?force={}&keepInstances=true", app_path(app), args.force);
     let answer: DeploymentResult =

@@ -232,6 +232,23 @@ fn left_out(count: usize, of: &str) -> Option<String> {
     (count > 0).then(|| format!("and {count} more {of}"))
 }
 
+/// Says how the runs of an app with a schedule stand.
+pub fn scheduled_state(runs: &api::ScheduledRunsInfo, now: Timestamp) -> String {
+    let age = crate::output::table::age;
+    let present = match (runs.due_since, runs.next_at) {
+        (Some(since), _) => format!("running for {}", age(since, now)),
+        (None, Some(next)) => format!("next run in {}", age(now, next)),
+        (None, None) => "not scheduled".to_owned(),
+    };
+    match runs.ended_at {
+        Some(end) if runs.failed => {
+            format!("{present}, {}", paint(RED, &format!("last run failed {} ago", age(end, now))))
+        }
+        Some(end) => format!("{present}, last run succeeded {} ago", age(end, now)),
+        None => present,
+    }
+}
+
 fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: Timestamp) -> Vec<String> {
     let AppStatus { app, instances, tasks_running: running, versions, .. } = status;
     let is_stopped = status.deployment.as_ref().is_some_and(|deployment| deployment.stopped);
@@ -248,6 +265,7 @@ fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: T
         others += &format!(", {count} {end}");
     }
     let tasks = match is_down {
+        _ if let Some(runs) = &status.scheduled_runs => scheduled_state(runs, now),
         true => format!("0/{instances} ready, {running} running{others}"),
         false => format!("{running}/{instances} running{others}"),
     };

@@ -1,8 +1,8 @@
 //! `clusterctl apply`: makes the cluster what the files of a folder say, by one deployment.
 //!
 //! The masters remember under a name which apps and groups came from the folder, so that `--prune` removes those whose
-//! files are gone, and nothing that others have made. Jobs are saved after the deployment has begun, and never removed. So the
-//! masters check everything together first, and nothing is applied unless all of it can be.
+//! files are gone, and nothing that others have made. Jobs and pushed images are part of the same release, but
+//! `--prune` removes no job. Masters of 0.5 take them one by one, so everything is checked together first.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use api::{JobInfo, JobPlan, Rejections};
 use client::{MasterClient, Method, StatusCode};
-use serde_json::Value;
+use serde_json::{Value, json};
 use spec::job::TEMPORARY_LABEL;
 
 use super::definition::SourcedDefinition;
@@ -26,7 +26,7 @@ use crate::output::terminal;
 use crate::verbs::jobs;
 use crate::verbs::listing::{Listing, parse};
 use crate::verbs::uploads::files::LocalFiles;
-use crate::verbs::uploads::images::LocalImages;
+use crate::verbs::uploads::images::{LocalImages, name_all};
 use crate::verbs::wait::AcceptedChange;
 
 /// Number of apps and groups, or of jobs, without a file that are named.
@@ -93,7 +93,11 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     }
     // Before the plan, which shows the apps that get a new image.
     let with_jobs: Value = all.iter().map(|definition| definition.json.clone()).collect();
-    LocalImages::of(push, only_plan).handle(master, &with_jobs).await?;
+    let images = LocalImages::of(push, only_plan).upload(master, &with_jobs).await?;
+    let is_whole = super::releases::read(master, "/").await?.takes_releases;
+    if !is_whole {
+        name_all(master, &images).await?;
+    }
     let job_plans = plan_jobs(master, &jobs, strict).await?;
     let planned: Vec<JobPlan> = parse(&job_plans)?;
     let changed_jobs: Vec<&SourcedDefinition> = jobs
@@ -116,7 +120,15 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
         return Ok(ExitCode::SUCCESS);
     }
     let release = super::releases::query(&args.change.release, Some(&folder));
-    let mut change = PlannedChange::ask(master, path(args.prune, wait.force) + &release, &documents).await?;
+    let saved = Vec::from_iter(jobs.iter().map(|job| &job.json));
+    let (path, documents) = match is_whole {
+        true => (
+            format!("/v1/release?{}", query(args.prune, wait.force)),
+            json!({"apps": documents, "jobs": saved, "images": images}),
+        ),
+        false => (path(args.prune, wait.force), documents),
+    };
+    let mut change = PlannedChange::ask(master, path + &release, &documents).await?;
     change.plan.jobs = planned;
     let (changed, removed) = (change.changed_apps(), change.removed_apps());
     if output == Output::Table {
@@ -127,14 +139,15 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
         let changes_something =
             !changed.is_empty() || !removed.is_empty() || !changed_jobs.is_empty() || change.changes_groups();
         if changes_something && !args.yes && !confirm("make these changes? (y or n)").await? {
-            let images = if push { ", except that pushed images stay in the cluster" } else { "" };
+            let images =
+                if push && !is_whole { ", except that pushed images stay in the cluster" } else { "" };
             terminal::print_error(&format!("nothing was changed{images}"));
             return Ok(ExitCode::FAILURE);
         }
     }
     local_files.upload(master).await?;
     let answer = change.send().await?;
-    for job in changed_jobs {
+    for job in changed_jobs.into_iter().filter(|_| !is_whole) {
         let saved = jobs::put_job(master, &job.json, true).await;
         let partly = || {
             format!("{}: this job and those after it are not saved; apply the folder again", job.beginning())

@@ -43,17 +43,13 @@ pub async fn check(
     orphans: &[&Value],
     args: &UpArgs,
 ) -> anyhow::Result<()> {
-    // A dry run cannot remove an app, but it can take its ports and names away.
-    let emptied = orphans.iter().map(|app| {
-        json!({"id": id_of(app), "instances": 0, "portDefinitions": [],
-            "container": {"type": "DOCKER", "docker": {"image": app["container"]["docker"]["image"]}}})
-    });
+    let emptied = orphans.iter().copied().map(emptied);
     let document = |apps: Vec<AppDefinition>| {
         apps.iter().map(|app| json!(app)).chain(emptied.clone()).collect::<Value>()
     };
     let stored: BTreeSet<String> =
         deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name).collect();
-    let mut apps = translation.apps.clone();
+    let (mut apps, group) = (translation.apps.clone(), compose::translate::group_id(&project.name));
     let mut errors = Vec::new();
     // Without the right to ask, the deployment itself says what it waits for.
     let is_off = master.get("/v1/network").await.is_ok_and(|it: NetworkStatus| !it.enabled && !it.on_demand);
@@ -69,10 +65,15 @@ pub async fn check(
             app.secret_names().filter(|it| !stored.contains(*it) && !translation.secrets.contains_key(*it))
         {
             needs = None;
-            errors.push(format!(
-                "{}: its external secret is missing: clusterctl secret put {name}",
-                place(project, service)
-            ));
+            let is_foreign = name.rsplit_once('/').is_some_and(|(of, _)| !group[1..].eq(of));
+            let problem = match is_foreign {
+                true => format!(
+                    "{name} is a secret of another group. Declare it under `secrets`, so that each project has its own, or leave it \
+                     out with an override file"
+                ),
+                false => format!("its external secret is missing: clusterctl secret put {name}"),
+            };
+            errors.push(format!("{}: {problem}", place(project, service)));
         }
         app.remove_secrets(|name| !stored.contains(name));
     }
@@ -100,6 +101,12 @@ pub async fn check(
     }
 }
 
+/// A plan of apps cannot remove one, but it can take its ports and names away.
+pub fn emptied(app: &Value) -> Value {
+    json!({"id": id_of(app), "instances": 0, "portDefinitions": [],
+        "container": {"type": "DOCKER", "docker": {"image": app["container"]["docker"]["image"]}}})
+}
+
 async fn refusal_of(master: &MasterClient, document: &Value) -> anyhow::Result<Option<ErrorResponse>> {
     match master.execute(Method::POST, &format!("/v1/plan?{QUERY}"), Some(document)).await {
         Ok(()) => Ok(None),
@@ -108,6 +115,8 @@ async fn refusal_of(master: &MasterClient, document: &Value) -> anyhow::Result<O
                 status: StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY, ..
             },
         )) => Ok(Some(refusal)),
+        // These definitions lack their pins and labels, so only the plan of the release tells what a protected project refuses.
+        Err(error) if error.has_status(StatusCode::CONFLICT) => Ok(None),
         Err(error) => Err(anyhow!(error)),
     }
 }

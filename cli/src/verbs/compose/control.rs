@@ -17,6 +17,9 @@ use super::services::{Service, ServiceOutline, containers, state_of};
 use crate::verbs::apps::status::app_status;
 use crate::verbs::wait::POLL_INTERVAL;
 
+/// Tells a schedule that `stop` has paused from one that a preview leaves out.
+const STOPPED_LABEL: &str = "gantry.stopped";
+
 /// Returns what `kill` asks for. As under Docker, a container stays down after SIGKILL.
 pub fn kill_action(signal: &str) -> TaskControl {
     let signal = signal.to_ascii_uppercase();
@@ -43,7 +46,13 @@ pub async fn apply_within(
     timeout: Duration,
     lines: Option<&ServiceLines>,
 ) -> anyhow::Result<()> {
-    services.retain(|service| !service.definition.start_on_attach);
+    let has_effect = |service: &Service| match action {
+        _ if service.scheduled_runs.is_none() => !service.definition.start_on_attach,
+        TaskControl::Stop { .. } => service.definition.instances > 0,
+        TaskControl::Start => service.definition.labels.contains_key(STOPPED_LABEL),
+        _ => false,
+    };
+    services.retain(has_effect);
     let (doing, done) = match action {
         TaskControl::Start => ("Starting", "Started"),
         TaskControl::Restart { .. } => ("Restarting", "Started"),
@@ -86,6 +95,15 @@ async fn apply_to(
 ) -> anyhow::Result<()> {
     let ServiceOutline { id, instances, .. } = &service.definition;
     let starts = matches!(action, TaskControl::Start | TaskControl::Restart { .. });
+    if service.scheduled_runs.is_some() {
+        let mut labels = service.definition.labels.clone();
+        labels.retain(|name, _| name != STOPPED_LABEL);
+        labels.extend((!starts).then(|| (STOPPED_LABEL.to_owned(), "true".to_owned())));
+        let change = json!({"instances": u32::from(starts), "labels": labels});
+        return Ok(master
+            .execute(Method::PATCH, &format!("{}?force=true", app_path(id)), Some(&change))
+            .await?);
+    }
     let has_ended = service.finished.is_some() && containers(service).is_empty();
     if starts && has_ended {
         master.execute(Method::POST, &format!("{}/restart?force=true", app_path(id)), None).await?;
@@ -95,8 +113,11 @@ async fn apply_to(
     loop {
         let OneApp::<ServiceOutline> { app } = master.get(&app_path(id)).await?;
         let tasks = containers(&app);
-        let pending: Vec<_> =
-            tasks.iter().filter(|task| !is_done(task, action, asked.get(&task.id).copied())).collect();
+        // A task that the restart has created may already be over.
+        let is_over = |task: &TaskInfo| has_ended && state_of(task) == "exited";
+        let is_pending =
+            |task: &&&TaskInfo| !is_over(task) && !is_done(task, action, asked.get(&task.id).copied());
+        let pending: Vec<_> = tasks.iter().filter(is_pending).collect();
         for task in pending.iter().filter(|task| state_of(task) != "created") {
             if !asked.contains_key(&task.id) {
                 asked.insert(task.id.clone(), starts_of(task));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use api::{AppStatus, RouteInfo, RouteList, SecretList, VolumeList};
+use base::time::Timestamp;
 use client::MasterClient;
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, group_id};
 use serde_json::Value;
@@ -12,7 +13,7 @@ use serde_json::Value;
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
 use crate::output::table::{paint, table, text};
 use crate::verbs::apps::below;
-use crate::verbs::apps::status::app_status;
+use crate::verbs::apps::status::{app_status, scheduled_state};
 use crate::verbs::ids::url_segment;
 use crate::verbs::listing::{Listing, parse, take_field};
 use crate::verbs::routes::maintenance_note;
@@ -96,7 +97,12 @@ pub async fn list(
     for app in &deployed.services {
         let image = text(app["container"]["docker"]["image"].as_str());
         let own = || routes.iter().filter(|route| route.app == id_of(app));
-        rows.add_row([service_of(app).to_owned(), id_of(app).to_owned(), image, state(app, own())]);
+        rows.add_row([
+            service_of(app).to_owned(),
+            id_of(app).to_owned(),
+            image,
+            state(app, own(), master.now()),
+        ]);
         let urls = own().filter(|route| route.problem.is_none()).map(|route| route.url.as_str());
         rows.add_note(&urls.collect::<Vec<_>>().join(" "));
         own().flat_map(|route| &route.problem).for_each(|problem| rows.add_note(problem));
@@ -107,17 +113,28 @@ pub async fn list(
     Ok(Listing::Lines(rows.lines(&[], &format!("no such service is deployed in {}", deployed.group))))
 }
 
-fn state<'r>(app: &Value, mut routes: impl Iterator<Item = &'r RouteInfo>) -> String {
+fn state<'r>(app: &Value, mut routes: impl Iterator<Item = &'r RouteInfo>, now: Timestamp) -> String {
+    if let Ok(Some(runs)) = parse(&app["scheduledRuns"]) {
+        return scheduled_state(&runs, now);
+    }
     let count = |value: &Value| value.as_u64().unwrap_or(0);
     let (wanted, running) = (count(&app["instances"]), count(&app["tasksRunning"]));
+    let silent = count(&app["tasksSilent"]);
+    let is_lost = |task: &Value| task["state"] == "TASK_UNREACHABLE";
+    if running <= silent
+        && (silent > 0 || app["tasks"].as_array().is_some_and(|tasks| tasks.iter().any(is_lost)))
+    {
+        return paint(RED, "down: its machine does not respond");
+    }
+    let running = running.saturating_sub(silent);
     let (succeeded, failed) = (count(&app["finished"]["succeeded"]), count(&app["finished"]["failed"]));
     let tasks: Vec<api::TaskInfo> = parse(&app["tasks"]).unwrap_or_default();
     let in_state =
         |state| tasks.iter().filter(|task| super::services::state_of(task) == state).count() as u64;
     let others = [
-        (in_state("exited"), "stopped", YELLOW),
+        (in_state("exited").saturating_sub(succeeded), "stopped", YELLOW),
         (in_state("restarting"), "restarting", RED),
-        (count(&app["tasksHealthy"]), "healthy", GREEN),
+        (count(&app["tasksHealthy"]).min(running), "healthy", GREEN),
         (count(&app["tasksUnhealthy"]), "unhealthy", RED),
         (succeeded, "completed", GREEN),
         (failed, "failed", RED),
@@ -140,9 +157,17 @@ mod tests {
     #[test]
     fn the_state_of_a_service_shows_the_maintenance_of_its_routes() {
         let app = json!({"instances": 1, "tasksRunning": 1});
-        let shown = |route: RouteInfo| anstream::adapter::strip_str(&state(&app, [route].iter())).to_string();
+        let shown = |route: RouteInfo| {
+            anstream::adapter::strip_str(&state(&app, [route].iter(), Timestamp::default())).to_string()
+        };
         assert_eq!(shown(RouteInfo::default()), "1/1 running");
         let closed = RouteInfo { maintenance: Some("/shop".to_owned()), ..RouteInfo::default() };
         assert_eq!(shown(closed), "1/1 running, under maintenance");
+    }
+
+    #[test]
+    fn a_service_on_a_silent_machine_is_down() {
+        let app = json!({"instances": 1, "tasksRunning": 1, "tasksHealthy": 1, "tasksSilent": 1});
+        assert!(state(&app, [].iter(), Timestamp::default()).contains("down"));
     }
 }

@@ -92,7 +92,9 @@ pub async fn rm(
 
 fn has_exited(service: &Service) -> bool {
     let tasks = containers(service);
-    tasks.iter().all(|task| state_of(task) == "exited") && (service.finished.is_some() || !tasks.is_empty())
+    service.scheduled_runs.is_none()
+        && tasks.iter().all(|task| state_of(task) == "exited")
+        && (service.finished.is_some() || !tasks.is_empty())
 }
 
 fn print_results(output: Output, results: Vec<Value>) -> anyhow::Result<()> {

@@ -31,6 +31,8 @@ const LOOKUPS_MAX: usize = 4;
 pub struct Images {
     pushed: BTreeSet<String>,
     only_plans: bool,
+    /// The images that stay as the cluster has them although they have sources, each with the directory of those.
+    pub unbuilt: Vec<(String, String)>,
 }
 
 /// Where the tasks of a service get their image.
@@ -117,7 +119,19 @@ pub async fn prepare(
     let origins: BTreeMap<String, Origin> =
         stream::iter(&translation.apps).map(find).buffered(LOOKUPS_MAX).try_collect().await?;
 
-    let mut images = Images { pushed: BTreeSet::new(), only_plans: options.plan };
+    let stays = |build: &&ImageBuild| {
+        let mut users =
+            translation.apps.values().zip(origins.values()).filter(|(app, _)| app.image() == build.image);
+        !built.contains(&*build.image)
+            && users.all(|(_, origin)| match origin {
+                Origin::Local(local) => pushed(&build.image).is_some_and(|pushed| is_same(pushed, local)),
+                _ => true,
+            })
+    };
+    let unbuilt = translation.builds.iter().filter(stays);
+    let unbuilt =
+        unbuilt.filter_map(|build| Some((build.image.clone(), build.args.last()?.clone()))).collect();
+    let mut images = Images { pushed: BTreeSet::new(), only_plans: options.plan, unbuilt };
     let mut volumes = BTreeMap::new();
     for (app, (service, origin)) in translation.apps.values_mut().zip(origins) {
         let name = app.image().to_owned();
@@ -251,11 +265,15 @@ async fn look_up(
 }
 
 impl Images {
-    /// Pushes them.
-    pub async fn send(&self, master: &MasterClient, translation: &Translation) -> anyhow::Result<()> {
+    /// Uploads them. They get their names with the release.
+    pub async fn upload(
+        &self,
+        master: &MasterClient,
+        translation: &Translation,
+    ) -> anyhow::Result<Vec<api::ReleasedImage>> {
         let apps: Vec<_> =
             translation.apps.values().filter(|app| self.pushed.contains(app.image())).collect();
-        LocalImages::of(true, self.only_plans).handle(master, &json!(apps)).await
+        LocalImages::of(true, self.only_plans).upload(master, &json!(apps)).await
     }
 }
 
@@ -291,8 +309,6 @@ pub async fn build_all(master: &MasterClient, project: &Project, args: &BuildArg
     let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned());
     let options: Vec<String> =
         flags.chain(args.build_arg.iter().map(|pair| format!("--build-arg={pair}"))).collect();
-    // A build needs no cluster.
-    master.wait_briefly();
     default_to_agents(master, &mut builds).await;
     for build in &mut builds {
         let end = build.args.iter().position(|arg| arg == "--").unwrap_or(0);

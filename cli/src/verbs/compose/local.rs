@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{env, fs};
 
@@ -156,6 +157,26 @@ fn local_path(path: &Path) -> LocalPath {
         }
         _ => LocalPath::Directory,
     }
+}
+
+/// Returns the owner that a program may insist on: that of the first mounted file that is private, or belongs to someone other than
+/// the `project`'s directory.
+pub fn owner_of_files(app: &AppDefinition, project: &Path) -> Option<String> {
+    let user = fs::metadata(project).ok()?.uid();
+    let mut open =
+        Vec::from_iter(app.files.iter().rev().filter_map(|files| files.source.as_ref()?.canonicalize().ok()));
+    let mut left = base::limits::TREE_ENTRIES_MAX;
+    while let Some(path) = open.pop().filter(|_| left > 0 && !cfg!(target_os = "macos")) {
+        left -= 1;
+        let Ok(found) = fs::symlink_metadata(&path) else { continue };
+        let is_foreign = ![0, user].contains(&found.uid());
+        if (is_foreign || found.mode() & 0o004 == 0) && (found.uid(), found.gid()) != (0, 0) {
+            return Some(format!("{}:{}", found.uid(), found.gid()));
+        }
+        let inner = found.is_dir().then(|| fs::read_dir(&path).ok()).flatten().into_iter().flatten();
+        open.extend(BTreeSet::from_iter(inner.flatten().map(|entry| entry.path())).into_iter().rev());
+    }
+    None
 }
 
 /// Reads the local files of an app, and puts the ids of their content in their place.

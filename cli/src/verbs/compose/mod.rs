@@ -11,26 +11,28 @@ mod images;
 mod lists;
 mod local;
 mod network;
+mod older_masters;
 mod one_off;
 mod progress;
 mod releases;
 mod secrets;
 mod services;
 mod up;
+mod variables;
 mod volumes;
 
 use std::process::ExitCode;
 
-use client::MasterClient;
+use client::{MasterClient, Method};
 use serde_json::json;
 use spec::wire::TaskControl;
 
 pub use self::local::pinned_context;
 pub use self::up::deploy_file;
-use super::changes::releases::{list as list_releases, roll_back};
+use super::changes::releases::list as list_releases;
 use super::listing::show;
-use crate::args::{ComposeVerb, ConfigFormat, Output, ProjectArgs};
-use crate::output::table::print_json;
+use crate::args::{ComposeVerb, ConfigFormat, DownArgs, Output, ProjectArgs};
+use crate::output::table::{print_done, print_json};
 use crate::output::terminal;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -42,13 +44,33 @@ pub async fn run(
     project: ProjectArgs,
     verb: ComposeVerb,
 ) -> anyhow::Result<ExitCode> {
-    let options = local::options(project)?;
+    let mut options = local::options(project)?;
+    match &verb {
+        ComposeVerb::Up(_)
+        | ComposeVerb::Run(_)
+        | ComposeVerb::Pull { .. }
+        | ComposeVerb::Down(DownArgs { volumes: true, .. }) => {
+            options = variables::added_to(master, &options).await?;
+        }
+        ComposeVerb::Build(_) => {
+            // A build needs no cluster.
+            master.wait_briefly();
+            options = variables::added_to(master, &options).await.unwrap_or(options);
+        }
+        _ => {}
+    }
     let named = async |names: &[String]| anyhow::Ok(services::read(master, &options, names).await?.1);
     let group = || compose::project_name(&options).map(|name| compose::translate::group_id(&name));
     match verb {
         ComposeVerb::Versions => list_releases(master, output, &group()?).await?.print()?,
-        ComposeVerb::Rollback { release, wait } => {
-            return roll_back(master, output, &group()?, release, &wait).await;
+        ComposeVerb::Rollback { release, plan, wait } => {
+            return releases::roll_back(master, output, &group()?, release, plan, &wait).await;
+        }
+        ComposeVerb::Env { verb } => variables::run(master, output, &options, verb).await?,
+        ComposeVerb::Protect { off } => {
+            let (group, method) = (group()?, if off { Method::DELETE } else { Method::PUT });
+            master.execute(method, &format!("/v1/protection{group}"), None).await?;
+            print_done(output, &format!("{group} is {}", if off { "not protected" } else { "protected" }))?;
         }
         ComposeVerb::Up(args) => {
             let mut project = local::load_for(&options, &args.services)?;

@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use api::{AppStatus, DeploymentResult, FailureInfo};
+use api::{AppStatus, FailureInfo};
 use client::{MasterClient, Method, app_path};
 use compose::translate::definition::{AppDefinition, Route, UpgradeStrategy};
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, app_id};
@@ -41,13 +41,13 @@ pub async fn run(master: &MasterClient, options: &Options, args: &OneOffArgs) ->
         "the name {id} is in use"
     );
 
-    let app = prepare(master, &project, &own, args).await?;
+    let mut release = prepare(master, &project, &own, args).await?;
     let mut signals = StopSignals::listen()?;
     // The app must be removed even if the reader of the output has gone.
     crate::host::ended_by_signal::continue_when_unread();
-    let document = json!([into_one_off(app, &id)]);
-    let _: DeploymentResult =
-        master.call(Method::PUT, &format!("/v2/apps?{}", up::QUERY), Some(&document)).await?;
+    let app = release.translation.apps.remove(service).context("the service has no app")?;
+    release.translation.apps = [(service.clone(), into_one_off(app, &id))].into();
+    let since = release.send(master).await?.version;
     let mut may_run = false;
     let (result, is_kept) = tokio::select! {
         result = attend(master, &id, args, &mut may_run) => {
@@ -62,6 +62,9 @@ pub async fn run(master: &MasterClient, options: &Options, args: &OneOffArgs) ->
     if let Err(error) = master.execute(Method::DELETE, &format!("{}?force=true", app_path(&id)), None).await {
         local::warn(&format!("{id} is not removed: {error}"));
     }
+    if result.is_ok() {
+        super::volumes::fetch_output(master, &release.deployed.group, &release.translation, since).await?;
+    }
     result
 }
 
@@ -69,13 +72,13 @@ fn names_in(map: &Value) -> Vec<String> {
     map.as_object().into_iter().flat_map(|map| map.keys().cloned()).collect()
 }
 
-/// Starts the dependencies that do not run, sends what the service needs, and returns its definition in the project `own`.
+/// Starts the dependencies that do not run, sends what the service needs, and returns it as the project `own` has it.
 async fn prepare(
     master: &MasterClient,
     project: &Project,
     own: &Project,
     args: &OneOffArgs,
-) -> anyhow::Result<AppDefinition> {
+) -> anyhow::Result<super::releases::PreparedRelease> {
     let service = &args.process.words[0];
     let common = || UpArgs {
         build: args.build,
@@ -103,7 +106,7 @@ async fn prepare(
         control::apply_within(master, unready, &TaskControl::Start, true, REMOVAL.timeout, None).await?;
     }
     let alone = UpArgs { services: vec![service.clone()], no_deps: true, ..common() };
-    up::prepare(master, own, &alone).await?.translation.apps.remove(service).context("the service has no app")
+    Ok(up::prepare(master, own, &alone).await?.0)
 }
 
 /// Writes the options as a Compose file, so that they are read and merged like the keys that they stand for.
@@ -145,11 +148,13 @@ fn into_one_off(mut app: AppDefinition, id: &str) -> AppDefinition {
         per_agent: false,
         indexed: false,
         autoscale: None,
+        schedule: None,
         dependencies: Vec::new(),
         dependency_conditions: None,
         health_checks: Vec::new(),
         restart: Some(AppRestart { policy: RestartPolicy::Never, attempts: None }),
         restart_in_place: false,
+        keep_exited: false,
         run_to_completion: false,
         start_on_attach: true,
         unreachable_strategy: Some("disabled"),

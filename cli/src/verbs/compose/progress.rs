@@ -111,6 +111,9 @@ fn stage_of(app: &ListedApp, is_changed: bool) -> Stage {
     let crash = app.last_failure.as_ref().filter(|last| last.exit_code.is_some() && is_current(last.version));
     let running = app.tasks_running.unwrap_or(0);
     match app.proven == Some(true) && runs_all_tasks(app) {
+        _ if app.scheduled_runs.is_some() => {
+            Stage::Done(if app.definition.instances > 0 { "Scheduled" } else { "Created" })
+        }
         true if running == 0 => Stage::Done(if app.finished.is_some() { "Exited" } else { "Created" }),
         true if !is_changed && app.tasks_silent.unwrap_or(0) as u64 >= running => Stage::Unreachable,
         true if !is_changed => Stage::Done("Running"),

@@ -1,25 +1,143 @@
-//! Makes `up` a release, and sets the expiry of a preview.
+//! The release that `up` sends: its plan, its commit and expiry, and what is said about it.
 
-use api::{DeploymentResult, ReleaseList};
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use api::{DeploymentResult, ReleaseDocument, ReleaseList, ReleasePlan};
 use client::{MasterClient, Method};
 use compose::Project;
+use compose::translate::Translation;
 use serde_json::{Value, json};
 
-use super::deployed::DeployedProject;
-use crate::args::{Expires, UpArgs};
+use super::deployed::{DeployedProject, id_of, service_of};
+use super::progress::{self, ServiceLines};
+use super::up::QUERY;
+use super::{down, local, older_masters};
+use crate::args::{Expires, Output, UpArgs, WaitArgs};
+use crate::host::git;
+use crate::output::table::print_json;
 use crate::output::terminal;
+use crate::verbs::changes::apply::confirm;
 use crate::verbs::changes::releases;
+use crate::verbs::listing::parse;
+use crate::verbs::uploads::images::name_all;
 
 /// Least time that a preview gets for its uploads.
 const PREPARATION_SECONDS: u32 = 3600;
 
-/// Returns the parameters for the deployment, from a leading `&` on.
-pub fn query(project: &Project, args: &UpArgs) -> String {
+/// A project for which the cluster has all files and data, and whose release has yet to be sent.
+pub struct PreparedRelease {
+    pub deployed: DeployedProject,
+    pub translation: Translation,
+    /// Without the apps.
+    pub parts: ReleaseDocument,
+    /// The parameters, from a leading `&` on.
+    pub query: String,
+    /// Whether the masters take it as one change.
+    pub is_whole: bool,
+}
+
+impl PreparedRelease {
+    fn document(&self) -> Value {
+        let apps = self.translation.apps.values().map(|app| json!(app)).collect();
+        json!(ReleaseDocument { apps, ..self.parts.clone() })
+    }
+
+    /// Returns what it would change, as a [`ReleasePlan`].
+    pub async fn plan(&self, master: &MasterClient) -> anyhow::Result<Value> {
+        let query = &self.query;
+        if self.is_whole {
+            let path = format!("/v1/release?{QUERY}&dryRun=true{query}");
+            return Ok(master.call(Method::PUT, &path, Some(&self.document())).await?);
+        }
+        let mut copy = Translation { apps: self.translation.apps.clone(), ..Translation::default() };
+        let effects =
+            older_masters::send_secrets(master, &self.deployed, &self.parts, &mut copy, true).await?;
+        let apps = copy
+            .apps
+            .values()
+            .map(|app| json!(app))
+            .chain(self.removed().map(super::check::emptied))
+            .collect();
+        let plan = master.call(Method::POST, &format!("/v1/plan?{QUERY}{query}"), Some(&apps)).await?;
+        Ok(json!(ReleasePlan { plan, effects, ..ReleasePlan::default() }))
+    }
+
+    fn removed(&self) -> impl Iterator<Item = &Value> {
+        self.deployed.services.iter().filter(|app| self.parts.remove.iter().any(|id| id == id_of(app)))
+    }
+
+    pub async fn send(&mut self, master: &MasterClient) -> anyhow::Result<DeploymentResult> {
+        let query = self.query.clone();
+        if self.is_whole {
+            return Ok(master
+                .call(Method::PUT, &format!("/v1/release?{QUERY}{query}"), Some(&self.document()))
+                .await?);
+        }
+        name_all(master, &self.parts.images).await?;
+        older_masters::send_secrets(master, &self.deployed, &self.parts, &mut self.translation, false)
+            .await?;
+        // They go first, since they may hold the ports and names that their successors need.
+        down::remove(master, &self.removed().map(parse).collect::<Result<Vec<_>, _>>()?, None).await?;
+        Ok(master
+            .call(Method::PUT, &format!("/v2/apps?{QUERY}{query}"), Some(&self.document()["apps"]))
+            .await?)
+    }
+
+    /// Returns the lines of the services that it changes or removes.
+    pub fn lines(&self) -> ServiceLines {
+        let removed = self.removed().filter(|_| self.is_whole).map(|app| (id_of(app), service_of(app)));
+        ServiceLines::new(self.translation.apps.iter().map(|(name, app)| (&*app.id, &**name)).chain(removed))
+    }
+}
+
+/// Returns the parameters for the deployment, from a leading `&` on. If an image that was not built again lacks later commits, the
+/// release keeps the commit of the `last` one.
+pub fn query(project: &Project, args: &UpArgs, last: &ReleaseList, unbuilt: &[(String, String)]) -> String {
     if args.is_for_run {
         return String::new();
     }
+    let mut commit = git::head(&project.directory);
+    let deployed = last.releases.iter().find(|it| it.current).and_then(|it| it.origin.commit.as_ref());
+    for (deployed, (image, context)) in deployed.into_iter().cycle().zip(unbuilt) {
+        if git::has_changed_since(&project.directory.join(context), deployed) {
+            local::warn(&format!(
+                "{image} is still the build of {deployed:.10}: `up --build` deploys the commits since"
+            ));
+            commit = Some((deployed.clone(), true));
+        }
+    }
     let expires = args.expiry.expires.map(|expires| format!("&expires={expires}")).unwrap_or_default();
-    releases::query(&args.release, Some(&project.directory)) + &expires
+    releases::query_of_commit(&args.release, commit) + &expires
+}
+
+/// Asks at a terminal before a service that has data restarts for anything but a new image or new files.
+pub async fn confirm_restarts(master: &MasterClient, plan: &ReleasePlan) -> anyhow::Result<()> {
+    for app in plan.plan.apps.iter().filter(|app| plan.effects.restarted_with_data.contains(&app.app)) {
+        let is_expected = |field: &str| {
+            [
+                "container.docker.image",
+                "pushedImages",
+                "pinnedImages",
+                "files",
+                "labels.gantry.recreatedAt",
+                "labels.gantry.folders",
+            ]
+            .iter()
+            .any(|expected| field.starts_with(expected))
+        };
+        let fields = Vec::from_iter(
+            app.changes.iter().map(|change| &*change.field).filter(|field| !is_expected(field)),
+        );
+        let question = format!(
+            "Restart {} at {}, which has data, to change {}? [y/N]",
+            app.app,
+            master.base_url(),
+            fields.join(", ").replace("labels.gantry.secrets.changedAt", "its secrets")
+        );
+        ensure!(fields.is_empty() || confirm(&question).await?, "nothing was changed");
+    }
+    Ok(())
 }
 
 /// Sets the expiry before anything is sent: a permanent project is refused in time, and what a failed `up` leaves is deleted too.
@@ -49,4 +167,51 @@ pub async fn report(
     result["urls"] = routes.iter().map(|route| route.url.as_str()).collect();
     result["routes"] = routes.iter().map(|route| json!({"app": route.app, "url": route.url})).collect();
     Ok(())
+}
+
+/// Says after a failure which services run which release, and how they all go back.
+pub async fn advise_rollback(master: &MasterClient, project: &str, version: base::time::Timestamp) {
+    let Ok(deployed) = DeployedProject::read(master, project).await else { return };
+    let path = format!("/v1/plan/rollback{}?force=true", deployed.group);
+    let Ok(ReleasePlan { release: Some(number), .. }) = master.call(Method::POST, &path, None).await else {
+        return;
+    };
+    let changed = deployed.services.iter().filter(|app| app["version"] == json!(version));
+    let (old, new): (Vec<_>, Vec<_>) = changed.partition(|app| app["tasksOutdated"].as_u64() > Some(0));
+    if old.is_empty() && new.is_empty() {
+        return;
+    }
+    let new = new.into_iter().filter(|app| app["proven"] == true);
+    let [old, new] =
+        [old, new.collect()].map(|apps| Vec::from_iter(apps.into_iter().map(service_of)).join(", "));
+    if !old.is_empty() && !new.is_empty() {
+        terminal::print_error(&format!(
+            "the project is now a mixture: the new release has {new}, and the old one still {old}"
+        ));
+    }
+    terminal::print_error(&format!(
+        "to return all of it to release {number}: `clusterctl rollback {}`",
+        deployed.group
+    ));
+}
+
+/// `compose rollback`, with the output of `up`.
+pub async fn roll_back(
+    master: &MasterClient,
+    output: Output,
+    group: &str,
+    release: Option<String>,
+    only_plans: bool,
+    wait: &WaitArgs,
+) -> anyhow::Result<ExitCode> {
+    let Some(change) = releases::roll_back(master, output, group, release, only_plans).await? else {
+        return Ok(ExitCode::SUCCESS);
+    };
+    let ids = change.apps.clone();
+    let lines = ServiceLines::new(ids.iter().map(|id| (&**id, id.rsplit('/').next().unwrap_or(id))));
+    let (has_succeeded, result) = progress::follow(master, change, lines, wait, 0).await?;
+    if output == Output::Json {
+        print_json(&result)?;
+    }
+    Ok(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,120 +1,92 @@
-//! Stores the secrets of a project in the cluster, unless that has newer values.
+//! Reads the secrets of a project for its release.
 
-use std::collections::BTreeSet;
+use std::path::Path;
 
-use anyhow::{Context, ensure};
-use api::SecretOutcome;
-use base::time::Timestamp;
-use client::{MasterClient, Method};
-use compose::translate::{SecretOrigin, Translation};
-use serde_json::Value;
+use anyhow::Context;
+use api::ReleasedSecret;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use compose::Project;
+use compose::translate::{SecretOrigin, Translation, group_id};
+use serde_json::json;
 
-use super::{deployed, local};
-use crate::host::shell::quote;
+use super::local;
+use crate::args::DataArgs;
 use crate::output::terminal;
-use crate::verbs::apps::below;
-use crate::verbs::ids::url_segment;
 
-/// When the secrets of an app last changed, so that a new value replaces its tasks. A hash would let all who see the app guess the
-/// value.
-const CHANGED_LABEL: &str = "gantry.secrets.changedAt";
-
-/// Offers the secrets to the cluster, and labels the apps that use them.
-pub async fn send(
-    master: &MasterClient,
-    translation: &mut Translation,
-    only_plans: bool,
-) -> anyhow::Result<()> {
-    // All are read first, so that an unreadable file changes none.
-    let values = translation.secrets.values().map(read).collect::<anyhow::Result<Vec<_>>>()?;
-    let apps: Value = match translation.secrets.keys().find_map(|name| name.split_once('/')) {
-        Some((group, _)) => master.get_optional(&below(group)).await?.unwrap_or_default(),
-        None => Value::Null,
-    };
-    let path = |name: &str, origin: &SecretOrigin, is_dry: bool| {
-        let age = age_millis(origin).map(|age| format!("&ageMillis={age}")).unwrap_or_default();
-        let seen = last_seen(&apps["*"], name).unwrap_or_default();
-        format!("/v1/secrets/{}?dryRun={is_dry}&seen={seen}{age}", url_segment(name))
-    };
-    let routes = translation.apps.values().flat_map(|app| &app.routes);
-    let passwords: BTreeSet<String> = routes.filter_map(|route| route.secret().cloned()).collect();
-    // Removing the newest user makes the file an earlier value, and to keep the cluster's would leave them in.
-    for ((name, origin), value) in translation.secrets.iter().zip(&values) {
-        if passwords.contains(name) {
-            let outcome: SecretOutcome =
-                master.call_with_bytes(Method::POST, &path(name, origin, true), value.clone()).await?;
-            ensure!(
-                !outcome.outdated,
-                "your passwords in {name} may be outdated, so nothing was deployed. If they are right, as after removing a user, first \
-                 run: {}",
-                put_command(name, origin)
-            );
+/// Lets the secrets that this checkout lacks be those that the cluster has `stored`.
+pub fn take_missing_from_cluster(project: &mut Project, stored: &[String]) {
+    let group = group_id(&project.name);
+    let declared = project.config.get_mut("secrets").and_then(|secrets| secrets.as_object_mut());
+    for (key, secret) in declared.into_iter().flatten() {
+        let is_missing = secret["file"].as_str().is_some_and(|file| !Path::new(file).exists())
+            || secret["environment"].as_str().is_some_and(|name| !project.environment.contains_key(name));
+        let name = format!("{}/{key}", &group[1..]);
+        if is_missing && stored.contains(&name) {
+            terminal::print_error(&format!(
+                "note: the secret {name} is not in this checkout, and keeps its value"
+            ));
+            *secret = json!({"external": true, "name": key});
         }
     }
-    for ((name, origin), value) in translation.secrets.iter().zip(values) {
-        let path = path(name, origin, only_plans);
-        report(name, origin, &master.call_with_bytes(Method::POST, &path, value).await?, only_plans);
-    }
-    let stored = deployed::secrets(master).await?.secrets;
-    for app in translation.apps.values_mut() {
-        app.remove_secrets(|name| {
-            (only_plans || !passwords.contains(name)) && stored.iter().all(|secret| secret.name != name)
+}
+
+/// Returns the values, except those for which the user keeps the cluster's.
+pub fn read_all(translation: &Translation, args: &DataArgs) -> anyhow::Result<Vec<ReleasedSecret>> {
+    let mut secrets = Vec::new();
+    for (name, origin) in &translation.secrets {
+        let is_named =
+            |path: &std::path::PathBuf| path.ends_with(name) || *origin == SecretOrigin::File(path.clone());
+        if args.keep_cluster.iter().any(is_named) {
+            continue;
+        }
+        let (value, age) = match origin {
+            SecretOrigin::File(path) => {
+                let value = std::fs::File::open(path).and_then(terminal::read_bounded);
+                // An age, unlike a time, does not depend on how this machine's clock differs from the cluster's.
+                let age = path.metadata().and_then(|it| it.modified()).ok().and_then(|at| at.elapsed().ok());
+                (value.with_context(|| format!("cannot read {}", path.display()))?, age)
+            }
+            SecretOrigin::Text(text) => (text.clone().into_bytes(), None),
+        };
+        secrets.push(ReleasedSecret {
+            name: name.clone(),
+            value: BASE64_STANDARD.encode(value),
+            age_millis: age.and_then(|age| age.as_millis().try_into().ok()),
+            force: args.keep_local.iter().any(is_named),
         });
-        let used =
-            stored.iter().filter(|secret| app.secrets.values().any(|mounted| mounted.source == secret.name));
-        if let Some(time) = used.map(|secret| secret.changed_at).max() {
-            app.labels.insert(CHANGED_LABEL.to_owned(), time.to_string());
-        }
     }
-    Ok(())
+    Ok(secrets)
 }
 
-fn read(origin: &SecretOrigin) -> anyhow::Result<Vec<u8>> {
-    match origin {
-        SecretOrigin::File(path) => std::fs::File::open(path)
-            .and_then(crate::output::terminal::read_bounded)
-            .with_context(|| format!("cannot read {}", path.display())),
-        SecretOrigin::Text(text) => Ok(text.clone().into_bytes()),
-    }
-}
-
-/// An age, unlike a time, does not depend on how this machine's clock differs from the cluster's.
-fn age_millis(origin: &SecretOrigin) -> Option<u128> {
-    let SecretOrigin::File(path) = origin else { return None };
-    Some(path.metadata().ok()?.modified().ok()?.elapsed().ok()?.as_millis())
-}
-
-/// Returns up to which time the deployed `apps` know the changes of a secret.
-fn last_seen(apps: &Value, name: &str) -> Option<Timestamp> {
-    let uses = |app: &&Value| {
-        app["secrets"].as_object().into_iter().flatten().any(|(_, secret)| secret["source"] == name)
+/// Fails if the cluster has newer values.
+pub fn refuse_outdated(names: &[String]) -> anyhow::Result<()> {
+    let error = |name: &String| {
+        format!(
+            "the secret {name} has a newer value than yours. To deploy with that one, add `--keep-cluster {name}`; to replace \
+             it, add `--keep-local {name}`"
+        )
     };
-    apps.as_array()?
+    if names.is_empty() { Ok(()) } else { Err(local::refusal(&Vec::from_iter(names.iter().map(error)), &[])) }
+}
+
+/// Fails if a local file would replace a value unasked. In a project that a team shares, that may be a key for development.
+pub fn refuse_changed_files(
+    release: &super::releases::PreparedRelease,
+    changed: &[String],
+) -> anyhow::Result<()> {
+    let sent = release
+        .parts
+        .secrets
         .iter()
-        .filter(uses)
-        .filter_map(|app| app["labels"][CHANGED_LABEL].as_str()?.parse().ok())
-        .max()
-}
-
-fn put_command(name: &str, origin: &SecretOrigin) -> String {
-    let input = match origin {
-        SecretOrigin::File(path) => format!(" < {}", quote(&path.to_string_lossy())),
-        SecretOrigin::Text(_) => String::new(),
-    };
-    format!("clusterctl secret put {name}{input}")
-}
-
-fn report(name: &str, origin: &SecretOrigin, outcome: &SecretOutcome, only_plans: bool) {
-    if outcome.outdated {
-        local::warn(&format!(
-            "the secret {name} keeps its value, which is newer than yours. To replace it anyway: {}",
-            put_command(name, origin)
-        ));
-    } else if outcome.created || outcome.changed {
-        let verb = if only_plans { "would be" } else { "is" };
-        terminal::print_error(&format!(
-            "the secret {name} {verb} {}",
-            if outcome.created { "created" } else { "changed" }
-        ));
-    }
+        .flatten()
+        .filter(|secret| !secret.force && changed.contains(&secret.name));
+    let errors = Vec::from_iter(sent.filter_map(|ReleasedSecret { name, .. }| {
+        let SecretOrigin::File(path) = release.translation.secrets.get(name)? else { return None };
+        Some(format!(
+            "{} differs from the secret {name}. To deploy with the cluster's value, add `--keep-cluster {name}`; to replace it, \
+             add `--keep-local {name}`",
+            path.display()
+        ))
+    }));
+    if errors.is_empty() { Ok(()) } else { Err(local::refusal(&errors, &[])) }
 }

@@ -26,6 +26,7 @@ pub struct ServiceOutline {
     pub id: String,
     pub labels: BTreeMap<String, String>,
     pub instances: u32,
+    pub version: Option<base::time::Timestamp>,
     pub container: Value,
     pub routes: Vec<Value>,
     pub shared_volumes: Vec<Value>,

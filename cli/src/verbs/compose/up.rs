@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use api::{DeploymentResult, RouteInfo};
+use api::{ReleaseDocument, ReleaseEffects, ReleasePlan, RouteInfo};
 use base::time::Timestamp;
-use client::{MasterClient, Method};
+use client::{MasterClient, StatusCode};
 use compose::Project;
 use compose::translate::Translation;
 use compose::translate::definition::AppDefinition;
@@ -16,13 +16,15 @@ use spec::wire::TaskControl;
 
 use super::deployed::{DeployedProject, id_of, service_of};
 use super::progress::{self, ServiceLines};
-use super::{check, control, down, images, local, network, releases, secrets, services, volumes};
-use crate::args::{ChangeArgs, Output, UpArgs, WaitArgs};
+use super::releases::PreparedRelease;
+use super::{check, control, images, local, network, older_masters, releases, secrets, services, volumes};
+use crate::args::{ChangeArgs, Expires, Output, UpArgs, WaitArgs};
+use crate::connection::has_status;
 use crate::output::table::print_json;
 use crate::output::terminal;
 use crate::verbs::changes::deploy::require_0_5;
-use crate::verbs::changes::plan;
-use crate::verbs::listing::parse;
+use crate::verbs::changes::{self, plan};
+use crate::verbs::listing::{Listing, parse};
 use crate::verbs::routes;
 use crate::verbs::uploads::files::LocalFiles;
 use crate::verbs::wait::AcceptedChange;
@@ -44,7 +46,8 @@ pub async fn deploy_file(
         !change.wipe,
         "--wipe is not for Compose files: `clusterctl compose down --volumes` deletes their data"
     );
-    let project = local::load(&local::options(local::project_of_file(file))?)?;
+    let options = local::options(local::project_of_file(file))?;
+    let project = local::load(&super::variables::added_to(master, &options).await?)?;
     let ChangeArgs { wait, max_failures, plan, push, release, .. } = change;
     let (no_wait, wait_timeout) = (wait.detach, wait.timeout);
     run(
@@ -67,27 +70,31 @@ pub fn scale(project: &mut Project, counts: &[(String, u32)]) -> anyhow::Result<
     Ok(())
 }
 
-/// Definitions for which the cluster has all that they need.
-pub(super) struct PreparedProject {
-    deployed: DeployedProject,
-    pub translation: Translation,
-    /// The apps that were asked for, including those that `--no-recreate` leaves as they are.
-    selected: BTreeSet<String>,
-}
-
-/// Checks the services, and unless this is a plan, sends their images, secrets and files.
+/// Checks the services, and unless this is a plan, sends their images, files and data. Returns the release, its plan, and the ids
+/// of the apps that were asked for, including those that `--no-recreate` leaves as they are.
 pub(super) async fn prepare(
     master: &MasterClient,
     project: &Project,
     args: &UpArgs,
-) -> anyhow::Result<PreparedProject> {
+) -> anyhow::Result<(PreparedRelease, Value, BTreeSet<String>)> {
     require_0_5(master, "Compose projects from this version of clusterctl").await?;
     let deployed = DeployedProject::read(master, &project.name).await?;
+    let last = changes::releases::read(master, &deployed.group).await?;
     check::require_current_agents(master, &deployed.services).await?;
     // A token of one group may not be allowed to ask, but only a cluster with a CA has tokens.
     let stores_secrets = !matches!(master.get_optional::<Value>("/v1/ca").await, Ok(None));
     let volumes = volumes::names(master, &deployed.group).await?;
+    let stored =
+        Vec::from_iter(super::deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name));
+    let project = &mut project.clone();
+    secrets::take_missing_from_cluster(project, &stored);
     let mut translation = local::translate(project, stores_secrets, volumes)?;
+    if !last.takes_releases {
+        older_masters::adapt(&mut translation)?;
+    }
+    if !args.is_for_run && args.expiry.expires.map_or(!last.expiries.is_empty(), |it| it != Expires::Never) {
+        pause_schedules(&mut translation);
+    }
     network::move_ports(master, &deployed, &mut translation, &args.move_port).await?;
     network::leave_routers(master, &deployed.group, &mut translation).await?;
     let is_orphan = |app: &&Value| {
@@ -98,6 +105,7 @@ pub(super) async fn prepare(
     let selected = select(&mut translation, args, &deployed.services, master.now())?;
     let mut files = LocalFiles::default();
     for (service, app) in &mut translation.apps {
+        app.files_owner = local::owner_of_files(app, &project.directory).filter(|_| last.takes_releases);
         local::read_files(&mut files, app, &place(project, service)).await?;
     }
     if !orphans.is_empty() && !args.remove_orphans {
@@ -115,20 +123,59 @@ pub(super) async fn prepare(
         check::check(master, project, &translation, &orphans, args).await?;
     }
     let data = volumes::plan(master, project, &deployed, &mut translation, &args.data, args.plan).await?;
+    let mut secrets = secrets::read_all(&translation, &args.data)?;
+    // A command is no release, so it changes no value that the services have.
+    secrets.retain(|secret| !args.is_for_run || !stored.contains(&secret.name));
     releases::begin(master, &deployed.group, args).await?;
-    images.send(master, &translation).await?;
-    secrets::send(master, &mut translation, args.plan).await?;
-    if args.plan {
-        orphans
-            .iter()
-            .for_each(|app| terminal::print_error(&format!("note: {} would be removed", id_of(app))));
-    } else {
+    let parts = ReleaseDocument {
+        remove: orphans.into_iter().map(|app| id_of(app).to_owned()).collect(),
+        secrets: Some(secrets),
+        images: images.upload(master, &translation).await?,
+        ..ReleaseDocument::default()
+    };
+    let query = releases::query(project, args, &last, &images.unbuilt);
+    let mut release = PreparedRelease { deployed, translation, parts, query, is_whole: last.takes_releases };
+    if args.is_for_run && args.no_deps {
+        // The caller changes this definition, and no service restarts.
         files.upload(master).await?;
-        data.send(master, &mut translation).await?;
-        // They go first, since they may hold the ports and names that their successors need.
-        down::remove(master, &orphans.into_iter().map(parse).collect::<Result<Vec<_>, _>>()?, None).await?;
+        data.send(master, &mut release.translation).await?;
+        return Ok((release, Value::Null, selected));
     }
-    Ok(PreparedProject { deployed, translation, selected })
+    let planned = match release.plan(master).await {
+        Err(error) if args.plan && last.protected.is_some() && has_status(&error, StatusCode::CONFLICT) => {
+            terminal::print_error(&format!("{error}:"));
+            master.override_protection();
+            release.plan(master).await?
+        }
+        planned => planned?,
+    };
+    let plan: ReleasePlan = parse(&planned)?;
+    secrets::refuse_outdated(&plan.effects.outdated_secrets)?;
+    if project.has_stored_variables || last.protected.is_some() {
+        secrets::refuse_changed_files(&release, &plan.effects.changed_secrets)?;
+    }
+    let replaced = Vec::from_iter(plan.plan.apps.iter().filter(|app| app.replaced > 0).map(|app| &*app.app));
+    volumes::refuse_changed_files(master, &release.deployed, &release.translation, &replaced, &args.data)
+        .await?;
+    if !args.plan {
+        if !args.yes {
+            releases::confirm_restarts(master, &plan).await?;
+        }
+        files.upload(master).await?;
+        data.send(master, &mut release.translation).await?;
+    }
+    Ok((release, planned, selected))
+}
+
+fn pause_schedules(translation: &mut Translation) {
+    for (service, app) in
+        translation.apps.iter_mut().filter(|(name, _)| translation.paused_in_previews.contains(*name))
+    {
+        terminal::print_error(&format!(
+            "note: a preview does not run {service}, unless its x-schedule has `previews: true`"
+        ));
+        app.instances = Some(0);
+    }
 }
 
 pub async fn run(
@@ -137,26 +184,53 @@ pub async fn run(
     project: &Project,
     args: &UpArgs,
 ) -> anyhow::Result<ExitCode> {
-    let release = releases::query(project, args);
-    let PreparedProject { deployed, translation, selected } = prepare(master, project, args).await?;
-    let document = serde_json::to_value(Vec::from_iter(translation.apps.values()))?;
+    let (mut release, planned, selected) = prepare(master, project, args).await?;
+    // The plan and the addresses at the end show the new routes and images.
+    let ReleasePlan { effects, plan: of_apps, .. } = parse(&planned)?;
+    let effects = ReleaseEffects { added_routes: Vec::new(), changed_images: Vec::new(), ..effects };
     if args.plan {
-        return plan::show(master, output, Method::POST, format!("/v1/plan?{QUERY}{release}"), &document)
-            .await;
+        changes::releases::print_effects(&effects, true);
+        Listing::of(output, planned, |plan| plan::lines(&plan))?.print()?;
+        return Ok(ExitCode::SUCCESS);
     }
-    if translation.apps.is_empty() {
+    let changed = Vec::from_iter(
+        of_apps.apps.iter().filter(|app| app.created || !app.changes.is_empty()).map(|app| &app.app),
+    );
+    // Nothing waits for such a service, so it may be a server that was shut down. Its start is a deployment of its own, which comes
+    // before the release unless it has to wait for that.
+    let mut ended = services::all_of(&release.deployed)?;
+    ended.retain(|app| {
+        let outline = &app.definition;
+        app.finished.as_ref().is_some_and(|finished| finished.succeeded >= outline.instances)
+            && (services::containers(app).is_empty()
+                && !outline.run_to_completion
+                && app.scheduled_runs.is_none())
+            && (selected.contains(&outline.id) && !changed.contains(&&outline.id))
+    });
+    let (later, first) =
+        ended.into_iter().partition(|app| app.definition.dependencies.iter().any(|id| changed.contains(&id)));
+    let lines = release.lines();
+    if release.translation.apps.is_empty() && release.parts.remove.is_empty() {
+        start(master, first, None, args).await?;
         return start_stopped(master, project, &selected, None, args).await.map(|()| ExitCode::SUCCESS);
     }
-    super::anonymous::carry_over(master, &translation).await?;
-    let answer: DeploymentResult =
-        master.call(Method::PUT, &format!("/v2/apps?{QUERY}{release}"), Some(&document)).await?;
+    start(master, first, Some(&lines), args).await?;
+    super::anonymous::carry_over(master, &release.translation).await?;
+    let answer = release.send(master).await?;
+    changes::releases::print_effects(&effects, false);
+    let PreparedRelease { deployed, translation, parts, is_whole, .. } = release;
     let ids: Vec<String> = translation.apps.values().map(|app| app.id.clone()).collect();
-    let change = AcceptedChange::of_many(&answer, deployed.group.clone(), ids.clone(), Vec::new());
-    let lines = ServiceLines::new(translation.apps.iter().map(|(name, app)| (&*app.id, &**name)));
+    let removed = if is_whole { parts.remove } else { Vec::new() };
+    let change = AcceptedChange::of_many(&answer, deployed.group.clone(), ids.clone(), removed);
     start_stopped(master, project, &selected, Some(&lines), args).await?;
     let wait = WaitArgs { force: true, detach: args.no_wait, timeout: args.wait_timeout };
     let (has_succeeded, mut result) =
         progress::follow(master, change, lines, &wait, args.max_failures).await?;
+    if has_succeeded {
+        start(master, later, None, args).await?;
+    } else if !args.is_for_run {
+        releases::advise_rollback(master, &project.name, answer.version).await;
+    }
     network::report_shared(master, &project.name, &deployed.group).await;
     releases::report(master, &deployed, &answer, &mut result).await?;
     if output == Output::Json {
@@ -182,19 +256,21 @@ async fn start_stopped(
     lines: Option<&ServiceLines>,
     args: &UpArgs,
 ) -> anyhow::Result<()> {
-    let is_stopped =
-        |task: &api::TaskInfo| services::state_of(task) == "exited" && task.outdated != Some(true);
-    let mut stopped = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
-    // A restore or a move removes the stopped container of a service.
-    let was_removed = |app: &services::Service| {
-        app.finished.as_ref().is_some_and(|finished| finished.succeeded >= app.definition.instances)
-            && !app.definition.run_to_completion
-            && !app.definition.shared_volumes.is_empty()
+    let is_stopped = |task: &api::TaskInfo| {
+        services::state_of(task) == "exited" && task.outdated != Some(true) && task.state != "TASK_KILLING"
     };
-    stopped.retain(|app| {
-        ids.contains(&app.definition.id) && (app.tasks.iter().flatten().any(is_stopped) || was_removed(app))
-    });
-    control::apply_within(master, stopped, &TaskControl::Start, args.wait, args.wait_timeout, lines).await
+    let mut stopped = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
+    stopped.retain(|app| ids.contains(&app.definition.id) && app.tasks.iter().flatten().any(is_stopped));
+    start(master, stopped, lines, args).await
+}
+
+async fn start(
+    master: &MasterClient,
+    services: Vec<services::Service>,
+    lines: Option<&ServiceLines>,
+    args: &UpArgs,
+) -> anyhow::Result<()> {
+    control::apply_within(master, services, &TaskControl::Start, args.wait, args.wait_timeout, lines).await
 }
 
 pub(super) fn place(project: &Project, service: &str) -> String {

@@ -4,6 +4,7 @@ mod docker;
 mod folder;
 mod host_paths;
 mod merge;
+mod run_output;
 mod task_copies;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,13 +14,15 @@ use anyhow::Context;
 use api::{VolumeInfo, VolumeList};
 use client::{MasterClient, Method};
 use compose::Project;
-use compose::translate::definition::{AppDefinition, SharedMount};
-use compose::translate::{LocalPath, Translation, nested_volume};
+use compose::translate::definition::{AppDefinition, Files, SharedMount};
+use compose::translate::{LocalPath, PROJECT_LABEL, Translation, nested_volume};
 use serde_json::Value;
 use transfer::TransferBody;
 
 use self::docker::DockerData;
 use self::folder::FolderUpdate;
+pub use self::run_output::fetch_output;
+pub use self::task_copies::refuse_changed_files;
 use super::deployed::DeployedProject;
 use super::local;
 use crate::args::DataArgs;
@@ -52,11 +55,31 @@ async fn existing(master: &MasterClient, group: &str) -> anyhow::Result<BTreeMap
 
 /// Returns what a translation has to know of the cluster's volumes.
 pub async fn names(master: &MasterClient, group: &str) -> anyhow::Result<BTreeSet<String>> {
-    Ok(existing(master, group).await?.into_keys().collect())
+    let VolumeList { granted, .. } = master.get("/v1/volumes").await?;
+    Ok(existing(master, group).await?.into_keys().chain(granted).collect())
 }
 
 /// Lets definitions that are deployed without `up` fill their volumes from the local folders.
 pub fn name_sources(translation: &mut Translation) {
+    // Only a directory can fill a volume.
+    for app in translation.apps.values_mut() {
+        for mount in std::mem::take(&mut app.shared_volumes) {
+            match translation
+                .storage
+                .folders
+                .get(&mount.name)
+                .and_then(|it| Some(it.path.join(it.only.as_ref()?)))
+            {
+                None => app.shared_volumes.push(mount),
+                source => app.files.push(Files {
+                    source,
+                    target: mount.target,
+                    read_only: mount.read_only,
+                    ..Files::default()
+                }),
+            }
+        }
+    }
     for mount in translation.apps.values_mut().flat_map(|app| &mut app.shared_volumes) {
         let folder = translation.storage.folders.get(&mount.name);
         mount.source =
@@ -181,6 +204,7 @@ async fn offer_take_over(
     for (name, source) in wanted {
         let offer = format!("the local Docker has the volume {source}");
         match existing.get(name) {
+            None if name.starts_with('/') => {}
             None if !left.contains(source) && translation.storage.external.contains(name) => {
                 local::warn(&format!(
                     "the external volume {source} starts empty: neither the cluster nor the local Docker has it"
@@ -265,6 +289,13 @@ fn joint_needs(translation: &Translation, name: &str) -> Option<AppDefinition> {
     let first = apps.first()?;
     let mut needs = AppDefinition {
         id: first.id.clone(),
+        labels: first
+            .labels
+            .get_key_value(PROJECT_LABEL)
+            .map(|(key, name)| (key.clone(), name.clone()))
+            .into_iter()
+            .collect(),
+        shares_machine: apps.iter().any(|app| app.shares_machine),
         cpus: sum(|app| app.cpus),
         mem: sum(|app| app.mem),
         constraints: Vec::from_iter(BTreeSet::from_iter(apps.iter().flat_map(|app| app.constraints.clone()))),

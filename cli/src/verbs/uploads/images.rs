@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use api::{AgentList, AgentPlatform, ImageList, PushedImageInfo};
+use api::{AgentList, AgentPlatform, ImageList, PushedImageInfo, ReleasedImage};
 use base::ids::GroupId;
 use client::{MasterClient, Method};
 use indicatif::HumanBytes;
@@ -47,11 +47,17 @@ impl LocalImages {
 
     /// Does this for the images that a document names.
     pub async fn handle(self, master: &MasterClient, document: &Value) -> anyhow::Result<()> {
+        name_all(master, &self.upload(master, document).await?).await
+    }
+
+    /// Like [`Self::handle`], but leaves it to a release to give the uploaded images their names.
+    pub async fn upload(self, master: &MasterClient, document: &Value) -> anyhow::Result<Vec<ReleasedImage>> {
+        let mut uploaded = Vec::new();
         let parts = parts_of(document).into_iter();
         let used = parts.filter_map(|part| Some((part.image(document)?, part.owner)));
         let used: BTreeSet<(&str, GroupId)> = used.filter(|(name, _)| is_pushable(name)).collect();
         if used.is_empty() {
-            return Ok(());
+            return Ok(uploaded);
         }
         let mut names: Vec<&str> = used.iter().map(|(name, _)| *name).collect();
         names.dedup();
@@ -59,7 +65,7 @@ impl LocalImages {
         let local = match self {
             Self::Suggest => match tokio::time::timeout(SUGGESTION_TIMEOUT, inspecting).await {
                 Ok(Ok(local)) => local,
-                _ => return Ok(()),
+                _ => return Ok(uploaded),
             },
             Self::Plan | Self::Push => inspecting.await.context("--push finds no image to push")?,
         };
@@ -88,7 +94,7 @@ impl LocalImages {
             }
             let note = match self {
                 Self::Push => {
-                    push(master, image, name, &group).await?;
+                    uploaded.push(upload(master, image, name, &group).await?);
                     continue;
                 }
                 Self::Plan => {
@@ -108,7 +114,7 @@ impl LocalImages {
             };
             terminal::print_error(&format!("note: {note}"));
         }
-        Ok(())
+        Ok(uploaded)
     }
 }
 
@@ -156,23 +162,33 @@ async fn has_other_machines(master: &MasterClient) -> bool {
     list.is_ok_and(|list| list.agents.iter().any(|agent| !is_own(&agent.hostname)))
 }
 
-/// Pushes an image, and returns the group that has it.
-async fn push(
+async fn upload(
     master: &MasterClient,
     image: &LocalImage,
     name: &str,
     group: &GroupId,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<ReleasedImage> {
     terminal::print_error(&format!("reading {name} from Docker"));
     let stored = super::upload(master, group, Arc::new(image.save().await?), name).await?;
-    let query = form_urlencoded::Serializer::new(String::new())
-        .append_pair("group", &stored.group)
-        .append_pair("tree", &stored.id)
-        .append_pair("imageId", image.id())
-        .extend_pairs(image.content_id().map(|id| ("contentId", id)))
-        .finish();
-    master.execute(Method::PUT, &format!("{PATH}/{name}?{query}"), None).await?;
-    Ok(stored.group)
+    Ok(ReleasedImage {
+        name: name.to_owned(),
+        group: stored.group,
+        tree: stored.id,
+        image_id: image.id().to_owned(),
+        content_id: image.content_id(),
+    })
+}
+
+/// Gives uploaded images their names, outside of any release.
+pub async fn name_all(master: &MasterClient, images: &[ReleasedImage]) -> anyhow::Result<()> {
+    for ReleasedImage { name, group, tree, image_id, content_id } in images {
+        let query = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs([("group", group), ("tree", tree), ("imageId", image_id)])
+            .extend_pairs(content_id.iter().map(|id| ("contentId", id)))
+            .finish();
+        master.execute(Method::PUT, &format!("{PATH}/{name}?{query}"), None).await?;
+    }
+    Ok(())
 }
 
 /// Runs a verb of `images`.
@@ -184,7 +200,9 @@ pub async fn run(master: &MasterClient, output: Output, verb: ImagesVerb) -> any
             let found = local_docker::inspect(&[&args.image]).await?;
             let all = master.get::<ImageList>(PATH).await.unwrap_or_default();
             check_architecture(&name, &found[0], &all.agent_platforms)?;
-            let group = push(master, &found[0], &name, &group).await?;
+            let uploaded = [upload(master, &found[0], &name, &group).await?];
+            name_all(master, &uploaded).await?;
+            let [ReleasedImage { group, .. }] = uploaded;
             let parsed = GroupId::parse(&group)?;
             for other in all
                 .images

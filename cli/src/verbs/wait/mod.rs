@@ -616,7 +616,7 @@ pub fn app_version(app: Option<&ListedApp>) -> Option<Timestamp> {
 
 /// Whether an app has as many running tasks as it wants.
 pub fn runs_all_tasks(app: &ListedApp) -> bool {
-    done_or_running(app) >= app.definition.instances
+    app.scheduled_runs.is_some() || done_or_running(app) >= app.definition.instances
 }
 
 /// Returns how many instances of an app run, or have exited with 0 for good.

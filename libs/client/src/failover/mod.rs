@@ -83,6 +83,8 @@ pub struct MasterClient {
     retry_timeout: Cell<Duration>,
     /// Whether reads are answered by any master, see [`Self::read_copies`].
     reads_copies: Cell<bool>,
+    /// Whether its changes may touch what is protected.
+    overrides_protection: Cell<bool>,
     /// Whether the message about waiting for a leader was reported.
     waiting_reported: Cell<bool>,
     /// The warnings that were reported. A change returns the warnings of its dry run again.
@@ -151,6 +153,7 @@ impl MasterClient {
             any_answered: Cell::default(),
             retry_timeout: Cell::new(retry::RETRY_TIMEOUT),
             reads_copies: Cell::default(),
+            overrides_protection: Cell::default(),
             waiting_reported: Cell::default(),
             warnings: RefCell::default(),
             answered_at: Cell::default(),
@@ -179,6 +182,11 @@ impl MasterClient {
     ) -> Result<T, ClientError> {
         let body = body.map(encode).transpose()?;
         self.decode(&self.exchange(method, path, body.map(|bytes| (JSON, bytes))).await?)
+    }
+
+    /// Lets all further requests touch the data, passwords and mirrors of protected groups.
+    pub fn override_protection(&self) {
+        self.overrides_protection.set(true);
     }
 
     /// Sends a request whose response says nothing but that it has succeeded.
@@ -512,8 +520,11 @@ impl MasterClient {
         request: &ClientRequest<'_>,
     ) -> Result<(Response<Incoming>, (String, RestConnection)), RequestError> {
         let mut redirects = 0..REDIRECTS_MAX;
+        let mut headers = request.http.headers.to_vec();
+        headers
+            .extend(self.overrides_protection.get().then(|| (api::OVERRIDE_PROTECTION, "true".to_owned())));
         loop {
-            let http = RestRequest { path: &target, ..request.http.clone() };
+            let http = RestRequest { path: &target, headers: &headers, ..request.http.clone() };
             let (answer, connection) = self.request(&address, &http, request.upload).await?;
             let is_redirect = match answer.status() {
                 StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => true,

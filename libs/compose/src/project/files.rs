@@ -9,6 +9,7 @@ use super::merge::merge;
 use super::options::Options;
 use super::paths::cleaned;
 use super::schema::{KeyShape, PROJECT, RESOURCES, SERVICE};
+use super::stored::{self, LocalDifferences};
 use super::tree::{ComposeItem, ItemContent, Position};
 use super::variables::{ReadingTally, VariableMap};
 use super::yaml;
@@ -48,12 +49,15 @@ pub(super) struct ProjectReader<'a> {
     /// The first is that of the project itself.
     pub scopes: Vec<ProjectScope>,
     pub tally: ReadingTally,
+    pub differences: LocalDifferences,
 }
 
 impl<'a> ProjectReader<'a> {
     pub fn new(options: &'a Options, read: ReadFile<'a>, bytes_max: usize) -> Self {
-        let scope =
-            ProjectScope { directory: cleaned(&options.directory), variables: options.environment.clone() };
+        let (mut variables, stored) = (options.environment.clone(), stored::of_file(&options.stored, None));
+        let differences = LocalDifferences::of_shell(&variables, &stored);
+        variables.extend(stored);
+        let scope = ProjectScope { directory: cleaned(&options.directory), variables };
         let tally = ReadingTally::new(bytes_max);
         Self {
             options,
@@ -63,6 +67,7 @@ impl<'a> ProjectReader<'a> {
             extended: BTreeMap::new(),
             scopes: vec![scope],
             tally,
+            differences,
         }
     }
 
@@ -111,10 +116,30 @@ impl<'a> ProjectReader<'a> {
         defined: &mut VariableMap,
     ) -> ComposeResult {
         let path = Path::new(entry.text().unwrap_or(entry.text_of("path")));
-        let is_required = entry.flag_of("required") != Some(false);
+        let stored = self.stored_for(path, &self.scopes[0].directory);
+        let is_required = entry.flag_of("required") != Some(false) && stored.is_empty();
         let text = self.text(path, is_required, Some(&entry.at))?.unwrap_or_default();
-        let file = self.start_of(path, entry.at.scope);
-        self.tally.read_env_file(&text, &file, entry.text_of("format") == "raw", outer, defined)
+        let (file, earlier) = (self.start_of(path, entry.at.scope), defined.clone());
+        let outer = [&[&stored], outer].concat();
+        self.tally.read_env_file(&text, &file, entry.text_of("format") == "raw", &outer, defined)?;
+        let mut own = defined.clone();
+        own.retain(|name, value| earlier.get(name) != Some(value));
+        self.differences.add_file(&own, &stored);
+        defined.extend(stored);
+        Ok(())
+    }
+
+    /// Returns the cluster's variables for an env file. The project's `.env` stands for those without a file.
+    fn stored_for(&self, path: &Path, directory: &Path) -> VariableMap {
+        let Ok(relative) = path.strip_prefix(directory) else { return VariableMap::new() };
+        stored::of_file(&self.options.stored, Some(relative).filter(|file| *file != Path::new(".env")))
+    }
+
+    /// Returns the variables of one env file alone.
+    pub fn variables_of(&mut self, path: &Path) -> ComposeResult<VariableMap> {
+        let (text, mut defined) = (self.text(path, true, None)?.unwrap_or_default(), VariableMap::new());
+        self.tally.read_env_file(&text, &self.start_of(path, 0), false, &[], &mut defined)?;
+        Ok(defined)
     }
 
     /// Adds the variables of `files` that a scope does not have yet. Among the files, the later ones win.
@@ -130,6 +155,12 @@ impl<'a> ProjectReader<'a> {
             let text = self.text(path, are_required, from)?.unwrap_or_default();
             let file = self.start_of(path, scope);
             self.tally.read_env_file(&text, &file, false, &[&self.scopes[scope].variables], &mut defined)?;
+        }
+        if scope == 0 {
+            let mut stored = stored::of_file(&self.options.stored, None);
+            files.iter().for_each(|path| stored.extend(self.stored_for(path, &self.scopes[0].directory)));
+            self.differences.add_file(&defined, &stored);
+            self.scopes[0].variables.extend(stored);
         }
         defined.append(&mut self.scopes[scope].variables);
         self.scopes[scope].variables = defined;

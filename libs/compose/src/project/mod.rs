@@ -26,6 +26,7 @@ mod paths;
 mod print;
 mod schema;
 mod short;
+mod stored;
 mod tree;
 mod units;
 mod validate;
@@ -56,6 +57,8 @@ pub struct Project {
     pub disabled: Vec<String>,
     /// The sources of bind mounts that were written as relative paths.
     pub relative_sources: BTreeSet<PathBuf>,
+    /// Whether the cluster has variables for it.
+    pub has_stored_variables: bool,
     tree: ComposeItem,
 }
 
@@ -145,6 +148,38 @@ pub fn project_name(options: &Options) -> Result<String, ComposeError> {
     }
     let documents = documents(&mut reader, &files)?;
     reader.name(&documents)
+}
+
+/// An env file, as `compose env import` reads it.
+#[derive(Debug)]
+pub struct EnvFile {
+    /// Its variables.
+    pub variables: BTreeMap<String, String>,
+    /// Its path in the project, if a service has it as its `env_file` and it is not `.env`.
+    pub of_services: Option<PathBuf>,
+    /// What is probably not meant as it was read.
+    pub warnings: Vec<String>,
+}
+
+/// Reads an env file; `-` is standard input. It needs no valid project.
+pub fn env_file(options: &Options, file: &Path) -> Result<EnvFile, ComposeError> {
+    let options = with_absolute_directory(options)?;
+    let path =
+        if file == Path::new("-") { file.to_owned() } else { paths::cleaned(&options.directory.join(file)) };
+    let mut reader = ProjectReader::new(&options, &read_file, EXPANDED_BYTES_MAX);
+    let variables = reader.variables_of(&path)?;
+    let warnings = std::mem::take(&mut reader.tally.warnings);
+    let files = reader.discover()?;
+    let documents = reader.documents(&files, 0, None)?;
+    let directory = &reader.scopes[0].directory;
+    let services = documents.iter().flat_map(|document| document.entries_of("services").values());
+    let entries =
+        services.filter_map(|service| service.get("env_file")).flat_map(|it| it.items().iter().chain([it]));
+    let mut named =
+        entries.map(|entry| paths::cleaned(&directory.join(entry.text().unwrap_or(entry.text_of("path")))));
+    let relative = path.strip_prefix(directory).ok().filter(|file| *file != Path::new(".env"));
+    let of_services = relative.filter(|_| named.any(|named| named == path)).map(Path::to_owned);
+    Ok(EnvFile { variables, of_services, warnings })
 }
 
 /// The top-level `x-context` of the last file that has one. It needs no valid project.
@@ -258,10 +293,11 @@ fn read_project(mut reader: ProjectReader<'_>, options: &Options) -> ComposeResu
         name,
         directory: reader.scopes[0].directory.clone(),
         config: print::project(&tree, Notation::Json),
-        warnings: reader.tally.warnings,
+        warnings: reader.tally.warnings.into_iter().chain(reader.differences.warnings()).collect(),
         extensions: extensions.filter(|(_, keys)| !keys.is_empty()).collect(),
         environment,
         disabled: disabled.into_keys().collect(),
+        has_stored_variables: !options.stored.is_empty(),
         relative_sources: reader.tally.relative_sources,
         tree,
     })

@@ -24,4 +24,7 @@ pub struct Options {
     pub env_files: Vec<PathBuf>,
     /// The variables of the shell.
     pub environment: BTreeMap<String, String>,
+    /// The variables that the cluster has for the project. They win over the shell and over files, which may then be missing. A name
+    /// such as `db.env:USER` is for that env file alone.
+    pub stored: BTreeMap<String, String>,
 }

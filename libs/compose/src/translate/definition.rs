@@ -47,6 +47,7 @@ objects! {
         secrets: BTreeMap<String, Secret>,
         files: Vec<Files>,
         keep_changed_files: bool,
+        files_owner: Option<String>,
         backup_dump: Option<String>,
         backup_exclude: Vec<String>,
         pinned_images: BTreeMap<String, String>,
@@ -60,12 +61,16 @@ objects! {
         keep_unhealthy: bool,
         restart: Option<AppRestart>,
         restart_in_place: bool,
+        keep_exited: bool,
         run_to_completion: bool,
         start_on_attach: bool,
+        schedule: Option<spec::app::AppSchedule>,
+        shares_machine: bool,
         unreachable_strategy: Option<&'static str>,
         backoff_seconds: Option<u32>,
         upgrade_strategy: UpgradeStrategy,
         task_kill_grace_period_seconds: Option<u32>,
+        task_kill_delay_seconds: Option<u32>,
     }
 
     #[serde(tag = "type", rename = "DOCKER")]

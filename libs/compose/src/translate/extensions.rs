@@ -6,7 +6,8 @@ use super::setting::Setting;
 use crate::project::Project;
 
 /// The keys that protect data, each with the maps in which it is read or rejected, and with where it belongs.
-const PROTECTIVE: [(&str, &[&str], &str); 5] = [
+const PROTECTIVE: [(&str, &[&str], &str); 6] = [
+    ("x-schedule", &["services"], "a service"),
     ("x-mirror", &["", "services", "volumes"], "a service"),
     ("x-failover", &["", "services", "volumes"], "a service"),
     ("x-backup", &["services", "volumes"], "an entry of the top-level `volumes`"),

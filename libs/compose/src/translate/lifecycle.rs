@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use spec::app::{AppRestart, DependencyCondition, RestartPolicy};
+use spec::app::{AppRestart, DependencyCondition, ReleaseOptions, RestartPolicy};
 
 use super::definition::{CheckCommand, HealthCheck};
 use super::draft::AppDraft;
@@ -68,7 +68,7 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
         if is_decided || !restarts_by_default {
             read_restart(draft, must_complete || is_job);
         }
-        if !is_decided && draft.app.restart.is_some() {
+        if !is_decided && draft.app.restart.is_some() && !draft.service.get("x-schedule").is_set() {
             staying_down.push(draft.name.clone());
         }
         draft.app.restart_in_place = true;
@@ -170,7 +170,7 @@ fn read_restart(draft: &mut AppDraft<'_>, must_complete: bool) {
     }
     let attempts = attempts.filter(|attempts| *attempts > 0 && policy == RestartPolicy::OnFailure);
     draft.app.restart = Some(AppRestart { policy, attempts });
-    draft.app.run_to_completion = must_complete;
+    (draft.app.run_to_completion, draft.app.keep_exited) = (must_complete, !must_complete);
 }
 
 fn read_update(draft: &mut AppDraft<'_>) {
@@ -199,7 +199,14 @@ fn read_update(draft: &mut AppDraft<'_>) {
         draft.app.upgrade_strategy.minimum_health_capacity = Some(healthy);
         draft.app.upgrade_strategy.maximum_over_capacity = Some(additional);
     }
-    draft.app.upgrade_strategy.min_healthy_seconds = update.get("monitor").seconds();
+    // The time until its first check counts towards that for which a new container is watched.
+    let unchecked = draft.app.health_checks.first().map(|check| check.delay_seconds);
+    let left = unchecked.map(|seconds| ReleaseOptions::MIN_HEALTHY_SECONDS.saturating_sub(seconds).max(1));
+    draft.app.upgrade_strategy.min_healthy_seconds = update.get("monitor").seconds().or(left);
+    if draft.has_network() && draft.app.instances == Some(1) && draft.app.autoscale.is_none() {
+        // Its name leads to an address that stays, so nobody has to wait for DNS caches.
+        draft.app.task_kill_delay_seconds = Some(1);
+    }
     match update.get("failure_action").text().as_deref() {
         Some("rollback") => draft.app.upgrade_strategy.auto_revert = true,
         None | Some("pause") => {}

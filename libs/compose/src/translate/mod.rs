@@ -18,6 +18,7 @@ mod options;
 mod placement;
 mod ports;
 mod route_rules;
+mod schedules;
 mod secrets;
 mod setting;
 mod storage;
@@ -81,6 +82,8 @@ pub struct Translation {
     pub secrets: BTreeMap<String, SecretOrigin>,
     /// Where the data of the volumes is on this machine.
     pub storage: LocalStorage,
+    /// The services with a schedule that a preview does not run.
+    pub paused_in_previews: BTreeSet<String>,
     /// The keys that have no effect, or another one than under Compose.
     pub warnings: Vec<String>,
 }
@@ -121,6 +124,11 @@ pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<T
     translation.storage = storage::read(project, &root, surroundings, &mut drafts);
     route_rules::read_labels(&mut drafts);
     lifecycle::read(project, &root, &mut drafts);
+    let needed = Vec::from_iter(drafts.iter().flat_map(|draft| draft.app.dependencies.clone()));
+    for draft in &mut drafts {
+        let is_paused = schedules::read(draft, &needed) == Some(false);
+        translation.paused_in_previews.extend(is_paused.then(|| draft.name.clone()));
+    }
     // A declaration matters only to the services that use it.
     ["name", "volumes", "secrets", "configs", "networks"].iter().for_each(|key| root.get(key).accept());
     extensions::warn_of_near_misses(project, &root);

@@ -2,6 +2,7 @@
 
 mod folders;
 mod named;
+mod one_machine;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -30,6 +31,8 @@ pub struct LocalStorage {
     pub docker_names: BTreeMap<String, String>,
     /// Those that the project expects to exist.
     pub external: BTreeSet<String>,
+    /// The single files of which each task gets a copy that it may write to, by service and target.
+    pub copied_files: BTreeMap<(String, String), PathBuf>,
     /// The absolute paths that may hold data, by the services that mount them.
     pub host_paths: BTreeMap<String, BTreeSet<String>>,
 }
@@ -100,6 +103,7 @@ pub(super) fn read<'a>(
             MountSource::Memory => add_memory(draft, mount),
         }
     }
+    one_machine::read(&plan.mounts, drafts);
     share_constraints(drafts);
     storage
 }
@@ -226,9 +230,6 @@ impl StoragePlan<'_> {
                     secret: None,
                 });
             }
-        }
-        if path.ends_with("docker.sock") && !draft.is_global() {
-            setting.warn("shows only the containers of the machine that runs the task");
         }
         // A task that moved would find an empty directory. A volume keeps it where it is, with all that read what it writes.
         let written = self.mounts.iter().filter(|other| !other.is_read_only && !self.is_global[other.user]);

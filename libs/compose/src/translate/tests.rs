@@ -198,10 +198,10 @@ fn a_named_volume_keeps_its_data_when_its_declaration_changes() {
 }
 
 #[test]
-fn a_single_file_cannot_be_listed_as_persistent() {
+fn a_single_file_that_is_listed_as_persistent_gets_a_volume() {
     let text = "x-persistent: [./app.conf]\nservices: {web: {image: x, volumes: ['./app.conf:/a']}}\n";
-    let error = in_cluster(text, true, &[]).unwrap_err().to_string();
-    assert!(error.contains("x-persistent takes only directories"), "{error}");
+    let mount = &in_cluster(text, true, &[]).unwrap().apps["web"].shared_volumes[0];
+    assert!(mount.name.starts_with("file.") && mount.sub_path == Some("app.conf".into()), "{mount:?}");
 }
 
 #[test]

@@ -183,6 +183,17 @@ const OTHER_FIELDS: &[Field] = &[
         "The requests that each instance should get from the load balancer.",
     ),
     Field(
+        "schedule",
+        Object,
+        "Runs one task at these times, and none in between. Marathon does not have this field.",
+    ),
+    Field(
+        "schedule.cron",
+        Text,
+        "Required. Minute, hour, day of the month, month and day of the week, as for a job.",
+    ),
+    Field("schedule.timezone", Text, "Such as `Europe/Berlin`; `UTC` without it."),
+    Field(
         "restart",
         Object,
         "What follows when a task exits by itself; without this field it is always started again. Marathon does not have this field.",
@@ -617,6 +628,7 @@ mod tests {
             }
             // These accept anything: the parser does not read them, or takes a wrong type for the default.
             let is_free = path.starts_with("versionInfo")
+                || *path == "schedule"
                 || path.ends_with("seccomp.unconfined")
                 || matches!(kind, AnyOf(_));
             assert!(is_free || is_wrong(path, &json!([[]])), "{path} can be a list of lists");

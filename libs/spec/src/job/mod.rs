@@ -7,7 +7,6 @@
 
 mod array;
 pub mod batch;
-pub mod cron;
 mod definition;
 pub mod fields;
 mod framework;
@@ -26,6 +25,8 @@ pub use identity::InstanceIdentity;
 pub use model::*;
 pub use parameters::check_parameters;
 pub use roles::*;
+
+pub use crate::primitives::cron;
 
 use std::borrow::Cow;
 

@@ -429,6 +429,11 @@ impl Policy {
         self.host_paths.as_ref().is_none_or(|allowed| allows_all(allowed))
     }
 
+    /// Whether it names this volume of another group.
+    pub fn grants_volume(&self, id: &str) -> bool {
+        self.volumes.as_ref().is_some_and(|allowed| is_listed(allowed, id))
+    }
+
     /// Returns the volumes of other groups that an app may not mount.
     pub fn foreign_volumes(&self, app: &App) -> Vec<Violation> {
         let mut found = PolicyViolations { app: &app.id, list: Vec::new() };

@@ -1,6 +1,7 @@
 //! Small types and functions that know nothing of apps or jobs.
 
 pub mod cluster_label;
+pub mod cron;
 pub mod lru;
 pub mod resources;
 pub(crate) mod units;

@@ -25,6 +25,16 @@ pub struct TaskRestarts {
     pub message: String,
 }
 
+impl TaskRestarts {
+    /// The message of a container that `keepExited` has kept. Clients of 0.5 would not know another stage.
+    pub const COMPLETED: &str = "Its command has completed";
+
+    /// Whether the container is stopped because it has exited with 0 by itself.
+    pub fn has_completed(&self) -> bool {
+        self.stage == RestartStage::Stopped && self.message == Self::COMPLETED
+    }
+}
+
 /// What a container that restarts in place does. An `unproven` one runs after repeated crashes, and does not serve yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -16,6 +16,7 @@ mod mirrors;
 mod missing_agents;
 mod problem;
 mod problem_times;
+mod scheduled;
 mod silent_tasks;
 mod store;
 mod visitors;
@@ -43,6 +44,7 @@ pub use masters::no_leader;
 pub use problem::{Problem, ProblemCause, ProblemKind, Severity};
 pub use problem_times::ProblemTimes;
 pub use silent_tasks::{SilentCounts, SilentTasks};
+pub use visitors::rollbacks_for_visitors;
 pub use volumes::changed_files;
 
 /// Time that tasks may take to start, to become healthy or to end before it counts as a problem.
@@ -101,6 +103,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(apps)
         .chain(ingress::problems(view))
         .chain(visitors::problems(view))
+        .chain(scheduled::problems(view))
         .chain(jobs)
         .chain(store::problems(view))
         .chain(backups::problems(view))

@@ -141,6 +141,8 @@ pub enum ProblemCause {
     SnapshotLimit,
     /// The requests to an app get errors.
     VisitorErrors,
+    /// The last run of an app with a schedule has failed, or takes too long.
+    ScheduledRun,
 }
 
 impl ProblemCause {
@@ -193,6 +195,7 @@ impl ProblemCause {
             Self::Restore => "data waits to be restored",
             Self::SnapshotLimit => "snapshots of a volume are close to a limit",
             Self::VisitorErrors => "visitors get errors",
+            Self::ScheduledRun => "a scheduled run has failed or takes too long",
             Self::Failover => "volume has failed over",
             Self::Mirror => "mirror of a volume is behind or is needed",
             Self::CopySetAside => "copy of a volume waits for a decision",
@@ -237,7 +240,9 @@ impl Problem {
     ) -> Self {
         let command = match (cause, kind) {
             (ProblemCause::RouteNotServed, _) => format!("clusterctl routes {name}"),
-            (ProblemCause::VisitorErrors, _) => format!("clusterctl logs {name} --tail 50"),
+            (ProblemCause::VisitorErrors | ProblemCause::ScheduledRun, _) => {
+                format!("clusterctl logs {name} --tail 50")
+            }
             (ProblemCause::Ingress, _) | (_, ProblemKind::Route) => "clusterctl routes".to_owned(),
             (ProblemCause::CutOff | ProblemCause::AgentsAwaited | ProblemCause::OptionalTls, _)
             | (_, ProblemKind::Agent | ProblemKind::Store) => "clusterctl agents".to_owned(),

@@ -1,16 +1,26 @@
-//! Reports the apps whose visitors get errors, and the release with which that began.
+//! Reports the apps whose visitors get errors, and the release with which that began. Decides when that release is rolled back.
 
-use base::ids::GroupId;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base::ids::{DeploymentId, GroupId};
 use base::time::Timestamp;
-use state::AppEntry;
+use state::agent_condition::ObservedConditions;
+use state::{
+    AppEntry, Deploy, GroupDeploy, GroupRelease, GroupRequest, PutApp, ReleaseNote, ReleaseParts, State,
+};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
+use crate::measured::load_history::LoadHistory;
+use crate::measured::visitor_errors::{FailingRoutes, VisitorErrors};
 use crate::reasons::ProblemReason;
 
 /// Errors that begin this soon after a release are put down to it. Its tasks have to start, and a visitor has to come.
 const SUSPECT_MILLIS: u64 = 600_000;
 /// From this share of errors on, the app counts as down.
 const DOWN_PERCENT: u8 = 90;
+/// From this share on, a release is clearly worse than the one before, which had less than a tenth.
+const WORSE_PERCENT: u8 = 25;
 
 pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     view.failing_routes.iter().filter_map(move |(id, errors)| {
@@ -18,8 +28,16 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             |entry: &&_| AppEntry::unfinished_instances(entry) > 0 && view.state.maintenance_of(id).is_none();
         let entry = view.state.app(id).map(|entry| &**entry).filter(is_open)?;
         let (percent, since) = (errors.percent, errors.since);
-        let reason = match suspect(view, entry, since) {
-            Some((change, target)) => ProblemReason::ErrorsSinceChange { percent, change, target },
+        let reason = match suspect(view.state, view.agents, entry, since, view.now) {
+            Some(Suspect::Release(group, release)) => {
+                let change = format!("release {}", release.number);
+                ProblemReason::ErrorsSinceChange { percent, change, target: group.to_string() }
+            }
+            Some(Suspect::Change) => ProblemReason::ErrorsSinceChange {
+                percent,
+                change: "its last change".to_owned(),
+                target: id.to_string(),
+            },
             None => ProblemReason::VisitorErrors { percent },
         };
         let severity = if percent >= DOWN_PERCENT { Severity::Critical } else { Severity::Warning };
@@ -29,21 +47,97 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// Returns the change that came just before the errors, and what `rollback` takes to undo it. There is none if a machine of the
-/// group's tasks is away, which explains them better.
-fn suspect(view: ClusterView<'_>, entry: &AppEntry, since: Timestamp) -> Option<(String, String)> {
-    let (state, group) = (view.state, GroupId::of_app(&entry.app.id));
+/// What came just before the errors, and can be undone.
+enum Suspect<'s> {
+    Release(GroupId, &'s Arc<GroupRelease>),
+    /// A change of the app that was no release of a group.
+    Change,
+}
+
+/// There is none if a machine of the group's tasks is away, which explains the errors better.
+fn suspect<'s>(
+    state: &'s State,
+    agents: &ObservedConditions,
+    entry: &AppEntry,
+    since: Timestamp,
+    now: Timestamp,
+) -> Option<Suspect<'s>> {
+    let group = GroupId::of_app(&entry.app.id);
     let mut tasks = state.apps_in(group.as_str()).flat_map(|other| state.tasks_of(&other.app.id));
-    if tasks.any(|task| task.is_unreachable() || view.agents.silent_seconds(&task.agent).is_some()) {
+    if tasks.any(|task| task.is_unreachable() || agents.silent_seconds(&task.agent).is_some()) {
         return None;
     }
     let is_suspect = |version: Timestamp| version <= since && since.millis_since(version) <= SUSPECT_MILLIS;
     let own = entry.app.config_version();
     match state.releases_of_group(&group).last().filter(|release| !group.is_root() && release.version >= own)
     {
-        Some(release) => (is_suspect(release.version) && state.previous_release(&group, view.now).is_some())
-            .then(|| (format!("release {}", release.number), group.to_string())),
+        Some(release) => (is_suspect(release.version) && state.previous_release(&group, now).is_some())
+            .then_some(Suspect::Release(group, release)),
         None => (is_suspect(own) && entry.versions.iter().any(|app| app.config_version() < own))
-            .then(|| ("its last change".to_owned(), entry.app.id.to_string())),
+            .then_some(Suspect::Change),
     }
+}
+
+/// Returns the changes that take back releases whose visitors get errors, if one of their apps has `autoRevert`.
+pub fn rollbacks_for_visitors(
+    state: &State,
+    agents: &ObservedConditions,
+    failing: &FailingRoutes,
+    now: Timestamp,
+    new_id: impl Fn() -> DeploymentId,
+) -> Vec<GroupDeploy> {
+    // Errors count only if the new tasks have served all along, since visitors also get them during a restart.
+    let settled_millis = 2 * LoadHistory::step_millis(state);
+    let has_settled = |entry: &Arc<AppEntry>| {
+        let mut current = state.tasks_of(&entry.app.id).filter(|task| !task.is_outdated(&entry.app));
+        entry.unfinished_instances() == 0
+            || entry.app.schedule.is_some()
+            || current.any(|task| task.is_serving() && task.served_millis(now) >= Some(settled_millis))
+    };
+    let is_judged = |changed: &[&Arc<AppEntry>]| {
+        changed.iter().any(|entry| entry.app.upgrade_strategy.release.auto_revert == Some(true))
+            && changed.iter().all(|entry| has_settled(entry))
+    };
+    let rollback = |entry: &Arc<AppEntry>, errors: &VisitorErrors| {
+        let message = format!("{}% of the requests to {} got an error", errors.percent, entry.app.id);
+        match suspect(state, agents, entry, errors.since, now)? {
+            Suspect::Release(group, release) => {
+                let changed =
+                    state.apps_below(group.as_str()).filter(|it| it.app.config_version() == release.version);
+                let is_judged = release.returns_to.is_none() && is_judged(&Vec::from_iter(changed));
+                let target = state.previous_release(&group, now).filter(|_| is_judged)?;
+                let message = format!("Roll back to release {}: {message}", target.number);
+                let note = ReleaseNote { message, ..ReleaseNote::default() };
+                Some((group.to_string(), state.rollback_to(&group, target, new_id(), note, true)?))
+            }
+            Suspect::Change => {
+                let is_return =
+                    entry.inputs_of(entry.app.config_version()).is_some_and(|inputs| inputs.is_restored);
+                let target =
+                    state.rollback_target(entry, now).filter(|_| !is_return && is_judged(&[entry]))?;
+                let mut earlier = state.definition_to_restore(entry, entry.versions.get(target)?)?;
+                Arc::make_mut(&mut earlier).instances = entry.app.instances;
+                state.keep_passwords(&mut earlier);
+                let put = vec![PutApp::replacing_current(state, earlier)];
+                let note = ReleaseNote { message: format!("Roll back: {message}"), ..ReleaseNote::default() };
+                let change = GroupDeploy {
+                    deploy: Deploy { force: true, put, ..Deploy::new(new_id()) },
+                    request: GroupRequest::ReturnApps,
+                    address: GroupId::root(),
+                    if_match: None,
+                    release: Some(state::ReleaseRequest { note, lifetime: None }),
+                    parts: ReleaseParts::default(),
+                };
+                Some((entry.app.id.to_string(), change))
+            }
+        }
+    };
+    let worse = failing.iter().filter(|(id, errors)| {
+        errors.percent >= WORSE_PERCENT
+            && state.maintenance_of(id).is_none()
+            && state.feature_level().since_0_6()
+    });
+    BTreeMap::from_iter(worse.filter_map(|(id, errors)| rollback(state.app(id)?, errors)))
+        .into_values()
+        .collect()
 }

@@ -170,6 +170,10 @@ pub enum ProblemReason {
     Ingress(Vec<String>),
     #[error("{}", .0.warning().unwrap_or_default())]
     RouteNotServed(Box<RouteStatus>),
+    #[error("its last run has failed: {failure}; `clusterctl restart {app}` runs it again now")]
+    RunOfAppFailed { app: base::ids::AppId, failure: String },
+    #[error("a start was left out, because the run before it has not ended")]
+    RunOverdue,
     #[error("{percent}% of its requests get an error")]
     VisitorErrors { percent: u8 },
     #[error(

@@ -71,7 +71,7 @@ pub enum WaitReason {
     RestartsInPlace { crashes: u32, last_exit: String },
     #[error("its container was restarted (crashes: {crashes}): {last_exit}")]
     RestartedInPlace { crashes: u32, last_exit: String },
-    #[error("its container is stopped on request")]
+    #[error("its container is stopped")]
     StoppedInPlace,
     #[error("it ran out of memory ({mem} MiB): {kills} of its processes were killed")]
     MemoryKills { mem: f64, kills: u32 },
@@ -336,6 +336,11 @@ pub enum PortHint {
     SameApp(TaskId),
     #[error(". {LISTEN}, or stop the process that holds the address: `ss -ltunp` on {host} shows it")]
     Program { host: String },
+    #[error(
+        ". Gantry's load balancer may have it, which listens on 80 and 443: leave out `network_mode: host`, and use `ports` or \
+         `x-routes`. `ss -ltunp` on {host} shows who holds the address"
+    )]
+    OfService { host: String },
     #[error(
         ": its agent keeps the port for the app's own task {}. {LISTEN}, or ask for the port with {}, and {end_first}",
         short_task(.task),

@@ -167,6 +167,9 @@ fn port_hint(state: &State, failure: &TaskFailure) -> Option<PortHint> {
                     PortHint::OldTask { task: task.id.clone(), end_first: end_first() }
                 }
                 Some(task) => PortHint::SameApp(task.id.clone()),
+                None if entry.app.labels.contains_key(state::PROJECT_LABEL) => {
+                    PortHint::OfService { host: failure.host.clone() }
+                }
                 None => PortHint::Program { host: failure.host.clone() },
             }
         }

@@ -51,7 +51,7 @@ fn rights(state: &State, task: &Task) -> TaskRights {
     // A definition from before the first secret may name more.
     let names = names.take(if state.access.secrets.is_empty() { 0 } else { TASK_SECRETS_MAX });
     let secrets = names.map(|name| {
-        let value = state.secret_for(&path, name).map(|secret| secret.sealed.clone());
+        let value = state.secret_for(&path, name).map(|secret| secret.value_for(&task.app).0.to_vec());
         TaskSecret { name: name.clone(), value }
     });
     let needs_user = task.id.run().is_some() && policy.allow_root == Some(false);

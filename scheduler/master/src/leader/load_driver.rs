@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use base::ids::{AppId, DeploymentId};
 use diagnosis::measured::load::{IngressReports, LoadMeter, LoadSources};
 use diagnosis::measured::load_history::LoadHistory;
+use diagnosis::problems::rollbacks_for_visitors;
 use futures_util::future::join_all;
 use planner::autoscaling::Autoscaler;
 use state::{Command, Outcome, ScaleDecision};
@@ -64,6 +65,23 @@ async fn lead(cluster: &Arc<MasterContext>) {
             Err(Err(_)) => return,
         };
         join_all(decisions.into_iter().map(|(app, decision)| propose(cluster, app, decision))).await;
+        roll_back(cluster).await;
+    }
+}
+
+/// Takes back the releases whose visitors get errors. One that is refused stays a problem.
+async fn roll_back(cluster: &MasterContext) {
+    let failing = cluster.loads.failing_routes.load_full();
+    if failing.is_empty() {
+        return;
+    }
+    let (state, agents) = (cluster.state(), cluster.observed_conditions());
+    for change in rollbacks_for_visitors(&state, &agents, &failing, now(), || DeploymentId(Uuid::new_v4())) {
+        let reason = change.release.as_ref().map(|release| release.note.message.clone());
+        match cluster.propose(Command::Group(state::GroupCommand::Deploy(Box::new(change)))).await {
+            Ok(Outcome::Deployed { .. }) => info!(reason, "a release is rolled back"),
+            outcome => debug!(reason, ?outcome, "a release is not rolled back"),
+        }
     }
 }
 

@@ -52,8 +52,9 @@ pub struct AppActions {
     pub(super) held: BTreeSet<TaskId>,
     /// These successors, if agents have to be chosen for them.
     pub(super) successors: Option<TaskDemand>,
-    /// The command that stops the app's deployment, because the image cannot be pulled or a task has failed after its watch.
-    pub(super) fail_release: Option<Command>,
+    /// The command that starts a scheduled run, or stops the app's deployment because the image cannot be pulled or a task has
+    /// failed after its watch.
+    pub(super) command: Option<Command>,
     /// The app whose launch delay ends, because its deployment has begun later.
     pub(super) reset_delay: Option<AppId>,
     /// Number of tasks to place.
@@ -133,7 +134,7 @@ pub(super) struct CommandBuilder {
     end_watch: Vec<TaskId>,
     promote: Vec<AppId>,
     revert: Vec<DeploymentId>,
-    failed_releases: Vec<Command>,
+    others: Vec<Command>,
     reset_delay: Vec<AppId>,
     kills_count: usize,
     removals_count: usize,
@@ -202,8 +203,8 @@ impl CommandBuilder {
         if let Some(deployment) = actions.revert {
             is_partial |= !self.push_bounded(|builder| builder.revert.push(deployment));
         }
-        if let Some(command) = actions.fail_release {
-            is_partial |= !self.push_bounded(|builder| builder.failed_releases.push(command));
+        if let Some(command) = actions.command {
+            is_partial |= !self.push_bounded(|builder| builder.others.push(command));
         }
         if let Some(app) = actions.reset_delay {
             is_partial |= !self.push_bounded(|builder| builder.reset_delay.push(app));
@@ -267,7 +268,7 @@ impl CommandBuilder {
         if !self.delay_kill.is_empty() {
             commands.push(Command::DelayKill { tasks: self.delay_kill });
         }
-        commands.extend(self.failed_releases);
+        commands.extend(self.others);
         commands.extend(self.reset_delay.into_iter().map(|app| Command::ResetDelay { app }));
         commands.extend(self.promote.into_iter().map(|app| Command::PromoteCanaries { app }));
         let revert = (0..).zip(self.revert);

@@ -10,11 +10,14 @@
 //! Of the tasks whose agents cannot end them now ([`AppView::can_end`]), only those end that have a replacement or are surplus.
 //! Any other would leave DNS although it serves, and its instance could not start again.
 
+use std::sync::Arc;
+
+use base::ids::{AgentId, GroupId};
 use base::time::Timestamp;
 use spec::app::App;
 use spec::job::Notice;
 use state::{
-    Condition, Goal, KillReason, Scheduling, Task, healthy_tasks_left_by_strategy, max_capacity,
+    AppPhase, Condition, Goal, KillReason, Scheduling, Task, healthy_tasks_left_by_strategy, max_capacity,
     task_id_range,
 };
 
@@ -160,6 +163,38 @@ pub(super) fn deadline(view: &AppView<'_>, task: &Task) -> Option<Timestamp> {
     let Scheduling::Draining { deadline } = agent.scheduling else { return None };
     let timeout = deadline?.millis_since(agent.scheduling_since);
     Some(view.on_current_clock(agent.scheduling_since).plus_millis(timeout))
+}
+
+/// Restarts the tasks of an app with `sharesMachine` that its peers have left behind, as after a failover. It waits until one of
+/// them runs there, so that a machine which takes no task costs no working one.
+pub(super) fn follow_peers(view: &AppView<'_>, actions: &mut AppActions) {
+    const PEERS_CHECK_MILLIS: u64 = 5_000;
+    let Some(app) = view.app.filter(|app| app.shares_machine) else { return };
+    actions.set_due(view.now.plus_millis(PEERS_CHECK_MILLIS));
+    let is_open = |agent: &&AgentId| view.state.agents.get(*agent).is_some_and(|agent| !agent.is_cordoned());
+    let Some(home) = view.state.shared_machine(app).filter(is_open) else { return };
+    let group = GroupId::of_app(&app.id);
+    let is_peer = |task: &Arc<Task>| {
+        task.is_serving()
+            && !view.is_silent(task)
+            && view
+                .state
+                .app_of(&task.id)
+                .is_some_and(|it| it.app.shares_machine && GroupId::of_app(&it.app.id) == group)
+    };
+    let apart = Vec::from_iter(view.all_tasks().into_iter().filter(|task| {
+        task.agent != *home
+            && task.goal == Goal::Running
+            && task.can_move()
+            && !task.is_migrating
+            && view.can_end(task)
+    }));
+    if !apart.is_empty()
+        && matches!(view.phase, AppPhase::Maintained)
+        && view.state.tasks_on(home).any(is_peer)
+    {
+        actions.restart.extend(apart.into_iter().map(|task| (task.id.clone(), KillReason::Requested)));
+    }
 }
 
 #[cfg(test)]

@@ -40,6 +40,7 @@ mod rolling_update;
 #[doc(hidden)]
 pub mod runs;
 mod scale;
+mod scheduled;
 #[doc(hidden)]
 pub mod successors;
 mod turns;
@@ -206,6 +207,14 @@ pub fn decide(view: &AppView<'_>) -> AppActions {
         return actions;
     }
     migrate::end_overdue(view, &mut actions);
+    if let Some(entry) = view.entry.filter(|entry| !view.is_ending() && entry.app.schedule.is_some())
+        && let app = view.state.effective_definition(entry)
+        && app.schedule.is_some()
+    {
+        scheduled::decide(view, entry, &app, &mut actions);
+        return actions;
+    }
+    migrate::follow_peers(view, &mut actions);
     match (view.app, view.phase) {
         (None, _) => scale::remove_tasks(view, &mut actions),
         (Some(app), AppPhase::Maintained) => scale::maintain(view, app, &mut actions),

@@ -56,8 +56,8 @@ pub(super) fn decide(view: &AppView<'_>, entry: &AppEntry, app: &App, actions: &
             actions.reset_delay = Some(app.id.clone());
             return;
         }
-        actions.fail_release = releases::late_failure(view, app, deployment);
-        if actions.fail_release.is_some() {
+        actions.command = releases::late_failure(view, app, deployment);
+        if actions.command.is_some() {
             return;
         }
     }
@@ -79,7 +79,7 @@ pub(super) fn decide(view: &AppView<'_>, entry: &AppEntry, app: &App, actions: &
     {
         let message = format!("the new definition fits on no agent: {}", reason.text());
         let (app, version, agent) = (app.id.clone(), app.version, agent.id.clone());
-        actions.fail_release = Some(Command::FailRelease { app, version, agent, message });
+        actions.command = Some(Command::FailRelease { app, version, agent, message });
         actions.is_done = false;
     }
     // While a release may still fail, agents that only the old definition wants keep their tasks.

@@ -42,8 +42,8 @@ pub(super) fn replace_tasks(
     if deployment.has_canaries(view.id) {
         return releases::run_canaries(view, app, actions);
     }
-    actions.fail_release = releases::late_failure(view, app, deployment);
-    if actions.fail_release.is_some() {
+    actions.command = releases::late_failure(view, app, deployment);
+    if actions.command.is_some() {
         return;
     }
     let count = RolloutCounts::of(app, view);

@@ -219,7 +219,7 @@ pub(super) fn hold_kills(view: &AppView<'_>, actions: &mut AppActions) {
     let failure = successors.and_then(|successors| successors.failure(is_overdue));
     if let Some((agent, message)) = failure.filter(|_| has_image && stops_release(view, &app)) {
         let (app, version, agent) = (app.id.clone(), app.version, agent.clone());
-        actions.fail_release = Some(Command::FailRelease { app, version, agent, message });
+        actions.command = Some(Command::FailRelease { app, version, agent, message });
         return;
     }
     let unfinished = successors.filter(|successors| !successors.can_start());

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use base::ids::{AgentId, AppId, Owner};
+use base::ids::{AgentId, AppId, GroupId, Owner};
 use base::random::splitmix64;
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -106,6 +106,8 @@ pub(crate) struct Planner<'a> {
     /// Requirements that no agent meets, and why. During a plan agents only fill up, so apps with equivalent
     /// requirements and no more rights need no search.
     unplaceable: Vec<(Requirements, TurnRights, PlacementFailure)>,
+    /// The first agent that this plan has chosen in each group for an app that prefers its peers, and for one that needs them.
+    homes: BTreeMap<(GroupId, bool), AgentId>,
     /// Number of seeds so far.
     salt: u64,
 }
@@ -130,6 +132,7 @@ impl<'a> Planner<'a> {
             misses_count: 0,
             plan: PlacementPlan::default(),
             unplaceable: Vec::new(),
+            homes: BTreeMap::new(),
             salt: 0,
         }
     }
@@ -222,7 +225,7 @@ impl<'a> Planner<'a> {
             if lacks_place(&self.plan) {
                 break;
             }
-            self.place_template(tasks, demand.requirements_of(self.state, &tasks.app));
+            self.place_with_peers(tasks, demand.requirements_of(self.state, &tasks.app));
         }
         let is_kept = !lacks_place(&self.plan);
         self.index.end_trial(is_kept);
@@ -235,8 +238,40 @@ impl<'a> Planner<'a> {
         std::mem::take(&mut self.plan)
     }
 
-    /// Places as many tasks of one template as fit.
-    fn place_template(&mut self, demand: &TaskDemand, mut requirements: Requirements) {
+    /// Like [`Self::place_template`], on the machine that the app has to share with others, or else on that of its project.
+    fn place_with_peers(&mut self, demand: &TaskDemand, requirements: Requirements) {
+        let (app, state) = (&*demand.app, self.state);
+        let shares = state.app(&app.id).is_some_and(|entry| entry.app.shares_machine);
+        if !shares && !State::stays_with_project(app) {
+            return self.place_template(demand, requirements, &[]);
+        }
+        let (group, before) = (GroupId::of_app(&app.id), self.plan.placements.len());
+        let planned = |needs_peers| self.homes.get(&(group.clone(), needs_peers));
+        let is_bound = shares && state.shared_claims(app).next().is_none();
+        let current = state.app(&app.id).map_or(app, |entry| &*entry.app);
+        let required = state.shared_machine(current).or(planned(true)).filter(|_| is_bound).cloned();
+        let failed =
+            self.options.failed.iter().filter(|(id, _)| *id == app.id).flat_map(|(_, agents)| agents);
+        let failed = Vec::from_iter(failed.filter(|(_, count)| *count > 1).map(|(agent, _)| agent));
+        let homes = state.project_homes(app).into_iter().chain(planned(false));
+        let homes = Vec::from_iter(homes.filter(|home| !failed.contains(home)).cloned());
+        match required {
+            Some(agent) => self.place_template(demand, requirements.only_on(&agent), &[]),
+            // Its first task chooses for the others.
+            None if is_bound && demand.count > 1 => {
+                self.place_template(&TaskDemand { count: 1, ..demand.clone() }, requirements, &homes);
+            }
+            None => self.place_template(demand, requirements, &homes),
+        }
+        if let Some(placement) = self.plan.placements.get(before) {
+            for needs_peers in [false, shares] {
+                self.homes.entry((group.clone(), needs_peers)).or_insert_with(|| placement.agent.clone());
+            }
+        }
+    }
+
+    /// Places as many tasks of one template as fit. Each of the `homes` is tried first, for one task.
+    fn place_template(&mut self, demand: &TaskDemand, mut requirements: Requirements, homes: &[AgentId]) {
         let (template, state, seed) = (demand.app.template(), self.state, self.next_seed());
         if !requirements.is_for_run() {
             let is_own = |it: &Reservation| matches!(&it.holder, Owner::App(app) if app == template.id());
@@ -264,7 +299,9 @@ impl<'a> Planner<'a> {
             return;
         }
         let pre_pulled = self.options.pre_pulled;
-        for agent in pre_pulled.iter().filter(|(id, _)| id == template.id()).flat_map(|(_, agents)| agents) {
+        let pre_pulled =
+            pre_pulled.iter().filter(|(id, _)| id == template.id()).flat_map(|(_, agents)| agents);
+        for agent in pre_pulled.chain(homes) {
             if left == 0 {
                 return;
             }

@@ -12,6 +12,7 @@ mod pods;
 mod pre_pulls;
 mod preemption;
 mod problems;
+mod projects;
 mod properties;
 mod queue;
 mod quotas;

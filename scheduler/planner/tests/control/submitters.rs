@@ -14,6 +14,7 @@ fn start_as(cluster: &mut TestCluster, name: &str, count: usize) -> Vec<RunId> {
         address: None,
         request: String::new(),
         wipes: false,
+        overrides_protection: false,
     };
     let start = Command::Job(JobCommand::Start { job: JobId::parse("lab.work").unwrap(), planned_for: None });
     let outcomes = cluster.apply(vec![start.requested_by(by); count]);

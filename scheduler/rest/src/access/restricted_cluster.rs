@@ -208,6 +208,15 @@ impl RestrictedCluster {
         }
     }
 
+    /// Refuses a loss in a protected group that no command causes.
+    pub fn guard(
+        &self,
+        path: &str,
+        loss: fn(String) -> state::GuardedLoss,
+    ) -> Result<(), state::GroupRefusal> {
+        self.master.state().check_protection(self.requester(), path, loss)
+    }
+
     /// Records in the audit log a change that is no command, before it is made: afterwards another master may lead. So the
     /// entry does not tell the outcome. A failure does not prevent the change.
     pub async fn record_change(&self) {
@@ -233,7 +242,8 @@ pub(super) fn requester(name: Arc<str>, request: &ApiRequest, state: &State) -> 
     }
     let address = Some(client_address(request, state));
     let wipes = request.query.flag("wipe", false) && state.feature_level().since_0_5();
-    Requester { name, group: GroupId::root(), address, request: method_and_path, wipes }
+    let overrides_protection = request.overrides_protection() && state.feature_level().since_0_6();
+    Requester { name, group: GroupId::root(), address, request: method_and_path, wipes, overrides_protection }
 }
 
 /// Returns a short path with the same meaning. A client could else fill the part that the audit log keeps with `//`, `/.`,

@@ -59,7 +59,11 @@ impl RoutePermission {
             Subject::Task => id.parse().ok().map(|task: TaskId| task.instance.owner.path()),
         };
         let about = about.filter(|path| subject == Subject::Cluster || !group.contains(path))?;
-        Some(format!("is for the group {group}, and this is about {about}"))
+        let is_name =
+            subject == Subject::Path && about.rfind('/') == Some(0) && about.len() > 1 && !group.is_pattern();
+        let hint =
+            if is_name { format!(" (in that group it would be {group}{about})") } else { String::new() };
+        Some(format!("is for the group {group}, and this is about {about}{hint}"))
     }
 
     /// Refuses a request that its client may not send. `administrators` are the names of the tokens whose holders can help.
@@ -240,6 +244,10 @@ mod tests {
         ("/v1/network/disable", Admin, Admin, CLUSTER, CLUSTER),
         ("/v1/network/check", Operate, Operate, CLUSTER, CLUSTER),
         ("/v1/releases/shop/web", View, Deploy, VISIBLE, APP),
+        ("/v1/plan/rollback/shop/web", View, Deploy, APP, APP),
+        ("/v1/release", View, Deploy, VISIBLE, VISIBLE),
+        ("/v1/variables/shop/web", Deploy, Deploy, APP, APP),
+        ("/v1/protection/shop/web", View, Deploy, APP, APP),
         ("/v1/expiries/shop/web", View, Deploy, APP, APP),
 ("/v1/runs", View, Deploy, VISIBLE, VISIBLE),
 ("/v1/accounting", View, Deploy, VISIBLE, VISIBLE),

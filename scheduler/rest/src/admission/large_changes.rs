@@ -181,7 +181,14 @@ mod tests {
             let group = GroupId::parse(path).unwrap();
             let request = GroupRequest::Remove { group: group.clone() };
             let deploy = Deploy::new(DeploymentId(Uuid::nil()));
-            let change = GroupDeploy { deploy, request, address: group, if_match: None, release: None };
+            let change = GroupDeploy {
+                parts: Default::default(),
+                deploy,
+                request,
+                address: group,
+                if_match: None,
+                release: None,
+            };
             let command = Command::Group(GroupCommand::Deploy(Box::new(change)));
             assert_eq!(changes_many_apps(&state, &command), expected, "{path}");
         }

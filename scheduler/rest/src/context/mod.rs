@@ -120,7 +120,8 @@ impl ApiContext {
     /// Returns the cluster in this state, as the rules for documents see it.
     pub fn state_context<'s>(&'s self, state: &'s State) -> StateContext<'s> {
         // Secrets that the client may not see count, too, so that it reads why it cannot use one.
-        let has_secrets = !self.cluster.unrestricted().state().access.secrets.is_empty();
+        let has_secrets = !state.access.secrets.is_empty()
+            || !self.cluster.unrestricted().state().access.secrets.is_empty();
         let features: &Features =
             if has_secrets { &self.features_with_secrets } else { &self.cluster.options().features };
         StateContext { state, features, keeps_instances: false, takes_pods: !self.cluster.expects_marathon() }

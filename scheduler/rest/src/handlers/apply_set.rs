@@ -50,6 +50,25 @@ impl<'r> ApplySet<'r> {
         })
     }
 
+    /// Returns the fields that are ignored or misleading. A strict request may have no unknown ones.
+    pub fn check_fields(self, documents: &[Value]) -> ApiResult<Vec<Violation>> {
+        let fields = |find: fn(&Value) -> Vec<Violation>| -> Vec<Violation> {
+            documents.iter().flat_map(find).take(WARNINGS_MAX).collect()
+        };
+        Violations::check(if self.is_strict { fields(unknown_fields) } else { Vec::new() })?;
+        Ok(fields(warned_fields))
+    }
+
+    pub fn of_documents(self, context: StateContext<'_>, documents: &[Value]) -> ApiResult<AppChanges> {
+        let mut all = GroupTree::default();
+        for tree in read_each(documents, context, 1)? {
+            let GroupTree { groups, apps } = tree?;
+            all.groups.extend(groups);
+            all.apps.extend(apps);
+        }
+        self.changes(context.state, all)
+    }
+
     /// Returns the changes that give a state the groups and apps of all documents.
     pub fn changes(self, state: &State, tree: GroupTree) -> ApiResult<AppChanges> {
         let put = tree.apps.into_iter().map(|app| PutApp::replacing_current(state, app)).collect();
@@ -68,21 +87,9 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes) ->
     let (set, force) = (ApplySet::of(request)?, request.query.flag("force", false));
     let JsonDocument { json, is_large } = JsonDocument::parse(request, body)?;
     let documents = json.as_array().ok_or_else(|| ApiError::malformed("/", "error.expected.jsarray"))?;
-    let fields = |find: fn(&Value) -> Vec<Violation>| -> Vec<Violation> {
-        documents.iter().flat_map(find).take(WARNINGS_MAX).collect()
-    };
-    Violations::check(if set.is_strict { fields(unknown_fields) } else { Vec::new() })?;
-    let warned = fields(warned_fields);
-    let changes = |state: &State| {
-        let context = api.state_context(state).with_query(&request.query);
-        let mut all = GroupTree::default();
-        for tree in read_each(documents, context, 1)? {
-            let GroupTree { groups, apps } = tree?;
-            all.groups.extend(groups);
-            all.apps.extend(apps);
-        }
-        set.changes(state, all)
-    };
+    let warned = set.check_fields(documents)?;
+    let changes =
+        |state: &State| set.of_documents(api.state_context(state).with_query(&request.query), documents);
     let response = if request.query.flag("dryRun", false) {
         let respond = |tried, removal| response::dry_run(tried, removal, FieldSet::Extended);
         changes::plan(api, force, changes, respond)?

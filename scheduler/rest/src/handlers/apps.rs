@@ -179,18 +179,29 @@ pub(crate) fn parse_version(text: &str) -> ApiResult<Timestamp> {
 }
 
 /// The body of a change of apps: a definition, an update, or an array of them.
-struct AppsBody {
-    json: Value,
-    is_large: bool,
+pub(super) struct AppsBody {
+    pub json: Value,
+    pub is_large: bool,
     /// Fields that are ignored, or do something else than they seem to.
-    warned: Vec<Violation>,
+    pub warned: Vec<Violation>,
 }
 
 impl AppsBody {
     /// Parses the body. With `strict=true` unknown fields are refused. `path` is the id of the only app; `None` if the
     /// documents have their ids.
     fn parse(api: &ApiContext, request: &ApiRequest, body: &Bytes, path: Option<&str>) -> ApiResult<Self> {
-        let JsonDocument { json, is_large } = JsonDocument::parse(request, body)?;
+        let is_partial = request.query.flag("partialUpdate", true);
+        Self::read(api, request, JsonDocument::parse(request, body)?, path, is_partial)
+    }
+
+    pub fn read(
+        api: &ApiContext,
+        request: &ApiRequest,
+        document: JsonDocument,
+        path: Option<&str>,
+        is_partial: bool,
+    ) -> ApiResult<Self> {
+        let JsonDocument { json, is_large } = document;
         if json.is_array() {
             check_repeated_apps(app_documents(&json)?)?;
         }
@@ -198,7 +209,6 @@ impl AppsBody {
         if request.query.flag("strict", false) {
             Violations::check(unknown.clone())?;
         }
-        let is_partial = request.query.flag("partialUpdate", true);
         let state = api.cluster.state();
         let misleading = distinct_fields(&json, |document| {
             let found = app::misleading_fields(document, || {
@@ -285,6 +295,9 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes, pa
             && let Some(entry) = lookup::app(state, path)
         {
             put.app.0 = definition_by_rollback(entry, put.app.0, context);
+        }
+        if is_rollback && !request.overrides_protection() {
+            state.keep_passwords(&mut put.app.0);
         }
         etag::check_creates_only(request, std::slice::from_ref(&put))?;
         let computed = (put.app.0.clone(), put.expect == Expect::Absent);
@@ -448,7 +461,7 @@ pub(crate) fn plan(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiR
 }
 
 /// Returns the changes that an array of definitions or updates makes to a state.
-fn redefine_all(
+pub(super) fn redefine_all(
     context: StateContext<'_>,
     documents: &[Value],
     is_partial: bool,

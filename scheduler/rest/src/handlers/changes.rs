@@ -54,6 +54,7 @@ pub(crate) struct AppChanges {
     pub is_scaling: bool,
     /// The release that the change is, if not the one that the query asks for.
     pub release: Option<state::ReleaseRequest>,
+    pub parts: state::ReleaseParts,
 }
 
 impl AppChanges {
@@ -69,14 +70,14 @@ impl AppChanges {
 
     /// Returns the command that makes these changes.
     pub fn into_command(self, force: bool) -> Command {
-        let Self { put, remove, restart, kill, groups, if_match, release, is_scaling: _ } = self;
+        let Self { put, remove, restart, kill, groups, if_match, release, parts, is_scaling: _ } = self;
         let id = DeploymentId(Uuid::new_v4());
         let deploy = Deploy { force, put, remove, restart, kill, ..Deploy::new(id) };
-        if groups.is_none() && if_match.is_none() && release.is_none() {
+        if groups.is_none() && if_match.is_none() && release.is_none() && parts == Default::default() {
             return Command::Deploy(deploy);
         }
         let (address, request) = groups.unwrap_or_else(|| (GroupId::root(), GroupRequest::Apps));
-        let change = GroupDeploy { deploy, request, address, if_match, release };
+        let change = GroupDeploy { deploy, request, address, if_match, release, parts };
         Command::Group(GroupCommand::Deploy(Box::new(change)))
     }
 }
@@ -220,15 +221,16 @@ fn earlier_data(api: &ApiContext, created: &[AppId]) -> Vec<String> {
     created.iter().filter_map(warning).take(WARNINGS_MAX).collect()
 }
 
-/// Returns what a command changes about the data of apps. `state` is the one before it.
+/// Returns what a command changes about the data and the passwords of apps. `state` is the one before it.
 fn warnings_of_data(state: &State, command: &Command) -> Vec<String> {
-    if state.volumes.is_empty() {
-        return Vec::new();
-    }
     let Some(deploy) = state.resolved_deploy(command) else { return Vec::new() };
     let is_rollback = matches!(command.change(), Command::Group(GroupCommand::Deploy(change))
         if matches!(change.request, GroupRequest::ReturnApps | GroupRequest::RollBack { .. }));
-    data_warnings::of_change(state, &deploy.put, is_rollback).into_iter().take(WARNINGS_MAX).collect()
+    let of_data =
+        (!state.volumes.is_empty()).then(|| data_warnings::of_change(state, &deploy.put, is_rollback));
+    let opened = state.opened_routes(deploy.put.iter().map(|put| &*put.app.0), &deploy.remove).into_iter();
+    let opened = opened.map(|(_, address)| format!("{address} loses its password, and is open to all"));
+    of_data.into_iter().flatten().chain(opened).take(WARNINGS_MAX).collect()
 }
 
 /// Returns a warning for each DNS name that new apps share with others.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{AgentPlatform, ImageList, PushedImageInfo};
+use api::{AgentPlatform, ImageList, PushedImageInfo, ReleasedImage};
 use axum::http::StatusCode;
 use axum::response::Response;
 use base::ids::{TreeId, TreeKey};
@@ -50,18 +50,34 @@ fn info(state: &State, tag: &ImageTag, image: &PushedImage) -> PushedImageInfo {
 
 /// `PUT /v1/images/{imageName}`.
 pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, name: &str) -> ApiResult {
-    let tag = tag_of(api, request, name)?;
-    let tree = request.query.get("tree").unwrap_or_default().parse::<TreeId>();
-    let tree = tree.map_err(|error| ApiError::unprocessable(format!("tree: {error}")))?;
-    let hashes =
-        ImageHashes { id: request.query.get("imageId").unwrap_or_default().to_owned(), digest: None };
-    if !hashes.is_valid() {
+    let text = |key| request.query.get(key).unwrap_or_default().to_owned();
+    let given = ReleasedImage {
+        name: name.to_owned(),
+        group: group_of(api, request)?.to_string(),
+        tree: text("tree"),
+        image_id: text("imageId"),
+        content_id: request.query.get("contentId").map(str::to_owned),
+    };
+    let (tag, PushedImage { tree, image_id, content_id, .. }) = checked(api, given)?;
+    let command = match content_id.filter(|_| api.cluster.state().feature_level().since_0_5()) {
+        Some(content_id) => StoreCommand::TagContent { tag, tree, image_id, content_id },
+        None => StoreCommand::TagImage { tag, tree, image_id },
+    };
+    execute(api, command).await
+}
+
+/// Checks an image that is to get a name.
+pub(super) fn checked(api: &ApiContext, given: ReleasedImage) -> ApiResult<(ImageTag, PushedImage)> {
+    let ReleasedImage { name, group, tree, image_id, content_id } = given;
+    let tag = tag_of(super::rights::group_id(&group)?, &name)?;
+    let tree = tree.parse::<TreeId>().map_err(|error| ApiError::unprocessable(format!("tree: {error}")))?;
+    let is_hash = |id: &String| ImageHashes { id: id.clone(), digest: None }.is_valid();
+    if !is_hash(&image_id) {
         return Err(ApiError::unprocessable(
             "imageId: give the id that Docker shows, such as sha256:0f4a...",
         ));
     }
-    let content_id = request.query.get("contentId").map(str::to_owned);
-    if content_id.clone().is_some_and(|id| !ImageHashes { id, digest: None }.is_valid()) {
+    if !content_id.iter().all(is_hash) {
         return Err(ApiError::unprocessable("contentId: give a hash, in letters and digits"));
     }
     if !tag.group.is_root() && api.cluster.state().access.policy_in(&tag.group).images.is_some() {
@@ -71,25 +87,21 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, name: &str) -> A
             tag.group, tag.name
         )));
     }
-    let command = match content_id.filter(|_| api.cluster.state().feature_level().since_0_5()) {
-        Some(content_id) => StoreCommand::TagContent { tag, tree, image_id: hashes.id, content_id },
-        None => StoreCommand::TagImage { tag, tree, image_id: hashes.id },
-    };
-    execute(api, command).await
+    Ok((tag, PushedImage { tree, image_id, content_id, pushed_at: Default::default() }))
 }
 
 /// `DELETE /v1/images/{imageName}`.
 pub(crate) async fn remove(api: &ApiContext, request: &ApiRequest, name: &str) -> ApiResult {
-    execute(api, StoreCommand::RemoveImage { tag: tag_of(api, request, name)? }).await
+    execute(api, StoreCommand::RemoveImage { tag: tag_of(group_of(api, request)?, name)? }).await
 }
 
-fn tag_of(api: &ApiContext, request: &ApiRequest, name: &str) -> ApiResult<ImageTag> {
+fn tag_of(group: base::ids::GroupId, name: &str) -> ApiResult<ImageTag> {
     if !is_pushable(name) {
         return Err(ApiError::unprocessable(
             "The image needs a name such as web or shop/web:1.2, without a digest",
         ));
     }
-    Ok(ImageTag { group: group_of(api, request)?, name: pushed_name(name) })
+    Ok(ImageTag { group, name: pushed_name(name) })
 }
 
 async fn execute(api: &ApiContext, command: StoreCommand) -> ApiResult {

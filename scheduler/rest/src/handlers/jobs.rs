@@ -167,7 +167,7 @@ fn read_update(
     parse_job(api, request, &document, parse)
 }
 
-fn parse_job(
+pub(super) fn parse_job(
     api: &ApiContext,
     request: &ApiRequest,
     document: &Value,

@@ -1,5 +1,5 @@
 //! Finds what the cluster would reject of a set of definitions, by applying them to a copy of the state. `clusterctl apply`
-//! asks first, because its jobs are saved one by one after the deployment of its apps.
+//! asks first, to name all files that are in the way.
 
 use api::{RejectedDefinition, Rejections};
 use bytes::Bytes;

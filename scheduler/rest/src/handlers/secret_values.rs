@@ -1,14 +1,19 @@
 //! Stores the values of secrets: unconditionally, or only if they are newer than what the cluster has.
 
-use api::SecretOutcome;
+use std::sync::Arc;
+
+use api::{ReleasedSecret, SecretOutcome};
 use axum::http::StatusCode;
+use base::ids::GroupId;
 use base::limits::{EARLIER_SECRETS_MAX, SECRET_BYTES_MAX};
 use base::time::Timestamp;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use identity::ClusterKey;
 use routes::htpasswd;
 use state::{
-    AccessCommand, AccessRefusal, Command, RefusalReason, SecretRecord, secret_group, secret_purpose,
+    AccessCommand, AccessRefusal, Command, RefusalReason, SECRETS_LABEL, SecretRecord, secret_group,
+    secret_purpose,
 };
 use system::clock::now;
 
@@ -23,6 +28,8 @@ use crate::responses::response;
 enum Submission {
     /// It is stored in any case, at this time.
     Put(Timestamp),
+    /// A release stores it, even if the secret has had it before.
+    Forced,
     /// It comes from a checkout, which may be out of date.
     Offer {
         /// When its file was written, if it has one.
@@ -49,15 +56,7 @@ pub(crate) async fn put(api: &ApiContext, name: &str, value: &Bytes) -> ApiResul
 
 /// `POST /v1/secrets/{secretName}`.
 pub(crate) async fn offer(api: &ApiContext, request: &ApiRequest, name: &str, value: &Bytes) -> ApiResult {
-    // The answer confirms a guess, so only those get one who could read the value in a task of their own.
-    let group =
-        secret_group(name).ok_or_else(|| RefusalReason::from(AccessRefusal::InvalidSecret(name.into())))?;
-    let own = api.cluster.token_group();
-    if !own.contains(group.as_str()) {
-        return Err(ApiError::forbidden(format!(
-            "The access token is for the group {own}, and this is about {group}"
-        )));
-    }
+    own_group(api, name)?;
     let age = request.query.get("ageMillis").map(str::parse::<u64>).transpose();
     let age = age.map_err(|_| ApiError::unprocessable("ageMillis must be a number"))?;
     let written_at = age.map(|age| Timestamp::from_millis(now().millis().saturating_sub(age)));
@@ -74,6 +73,72 @@ pub(crate) async fn offer(api: &ApiContext, request: &ApiRequest, name: &str, va
             .await?;
     }
     Ok(response::with_warnings(response::ok(&outcome), warnings.as_slice()))
+}
+
+/// Returns the group of a secret. Answers confirm a guess, so only those get one who could read the value in a task of their own.
+fn own_group(api: &ApiContext, name: &str) -> ApiResult<GroupId> {
+    let group =
+        secret_group(name).ok_or_else(|| RefusalReason::from(AccessRefusal::InvalidSecret(name.into())))?;
+    let own = api.cluster.token_group();
+    if !own.contains(group.as_str()) {
+        return Err(ApiError::forbidden(format!(
+            "The access token is for the group {own}, and this is about {group}"
+        )));
+    }
+    Ok(group)
+}
+
+/// What becomes of the secrets of a release.
+#[derive(Default)]
+pub(super) struct ReleasedSecrets {
+    pub changed: Vec<(Arc<str>, SecretRecord)>,
+    pub outdated: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+/// Judges the values of a release as [`offer`] does. The caller holds the lock of `access_changes`.
+pub(super) fn of_release(api: &ApiContext, given: &[ReleasedSecret]) -> ApiResult<ReleasedSecrets> {
+    let (state, mut found) = (api.cluster.unrestricted().state(), ReleasedSecrets::default());
+    for ReleasedSecret { name, value, age_millis, force } in given {
+        let group = own_group(api, name)?;
+        let value = BASE64_STANDARD.decode(value);
+        let value =
+            value.map_err(|_| ApiError::unprocessable(format!("The value of {name} is not in base64")))?;
+        let key = key_for(api, &value)?;
+        let known = state.access.secrets.get(name.as_str()).map(|known| &**known);
+        let unreplaced = state.unreplaced_secret(&group, name);
+        let is_unreplaced = unreplaced
+            .is_some_and(|former| key.open(&secret_purpose(name), &former.sealed).as_ref() == Some(&value));
+        let labels = state.apps_below(group.as_str()).filter_map(|entry| {
+            entry
+                .app
+                .secrets
+                .values()
+                .any(|it| it.source == *name)
+                .then(|| entry.app.labels.get(SECRETS_LABEL))?
+        });
+        let submission = match *force || is_unreplaced {
+            true => Submission::Forced,
+            false => Submission::Offer {
+                written_at: age_millis.map(|age| Timestamp::from_millis(now().millis().saturating_sub(age))),
+                seen: labels.filter_map(|time| time.parse().ok()).max().unwrap_or_default(),
+            },
+        };
+        let (mut secret, outcome) = submit(&key, name, known, &value, submission);
+        if outcome.outdated {
+            found.outdated.push(name.clone());
+        } else if outcome.created || outcome.changed {
+            // A value whose release never got through is not out of date, and may come again.
+            if let Some(known) = known.filter(|_| unreplaced.is_some()) {
+                secret.earlier.retain(|earlier| known.earlier.contains(earlier));
+            }
+            found.warnings.extend(check_passwords(api, name, &value)?);
+            found
+                .changed
+                .push((name.as_str().into(), SecretRecord { changed_at: now().max(state.now), ..secret }));
+        }
+    }
+    Ok(found)
 }
 
 /// Refuses a value that would lock all users out of a route. Returns a warning if it locks some out, or will once a route uses it.
@@ -98,7 +163,7 @@ fn check_passwords(api: &ApiContext, name: &str, value: &[u8]) -> ApiResult<Opti
 }
 
 /// Returns the key with which a value can be stored.
-pub(super) fn key_for(api: &ApiContext, value: &Bytes) -> ApiResult<ClusterKey> {
+pub(super) fn key_for(api: &ApiContext, value: &[u8]) -> ApiResult<ClusterKey> {
     if value.is_empty() || value.len() > SECRET_BYTES_MAX {
         let message = format!(
             "The value of a secret has 1 to {SECRET_BYTES_MAX} bytes, and this one has {}",
@@ -106,6 +171,10 @@ pub(super) fn key_for(api: &ApiContext, value: &Bytes) -> ApiResult<ClusterKey> 
         );
         return Err(ApiError::unprocessable(message));
     }
+    cluster_key(api)
+}
+
+pub(super) fn cluster_key(api: &ApiContext) -> ApiResult<ClusterKey> {
     api.cluster.unrestricted().tls.cluster_key().ok_or_else(|| {
         let way_out = match api.cluster.state().trust.authority {
             None => "`clusterctl ca init` creates one for a cluster without it",
@@ -140,7 +209,7 @@ fn submit(
     // A value that the key does not open, as after a restore without it, is worth nothing.
     let outdated = current.is_some()
         && match submission {
-            Submission::Put(_) => false,
+            Submission::Put(_) | Submission::Forced => false,
             Submission::Offer { written_at, seen } => {
                 secret.earlier.contains(&submitted)
                     || written_at.is_some_and(|written_at| written_at < put_at)
@@ -155,6 +224,7 @@ fn submit(
     } else {
         secret.earlier.extend(current);
         secret.sealed = key.seal(&purpose, value);
+        secret.former.clear();
         secret.put_at = Some(if let Submission::Put(now) = submission { now } else { put_at });
     }
     secret.earlier.drain(..secret.earlier.len().saturating_sub(EARLIER_SECRETS_MAX));

@@ -23,6 +23,16 @@ pub(crate) async fn control(api: &ApiContext, request: &ApiRequest, id: &str, bo
     if !task.app.restart_in_place {
         return Err(ApiError::conflict(format!("Task '{id}' was started without restartInPlace")));
     }
+    // Other signals make servers reload their files.
+    let stops = match &control {
+        TaskControl::Signal { signal } => {
+            !matches!(signal.trim_start_matches("SIG"), "HUP" | "USR1" | "USR2")
+        }
+        control => *control != TaskControl::Start,
+    };
+    if stops && task.app.serves_data() {
+        api.cluster.guard(task.app.id.as_str(), state::GuardedLoss::Service)?;
+    }
     api.cluster.record_change().await;
     let call = AgentCall::Control(task.id.clone(), control);
     api.cluster.unrestricted().call_agent(&task.agent, &call, TransferBody::default()).await?;

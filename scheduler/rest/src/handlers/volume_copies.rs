@@ -45,6 +45,10 @@ fn find(api: &ApiContext, id: &str) -> ApiResult<SetAsideCopy> {
 /// `DELETE /v1/volume-copies/{copyId}`.
 pub(crate) async fn remove(api: &ApiContext, id: &str) -> ApiResult {
     let copy = find(api, id)?;
+    let owner = copy.owner_name();
+    let path =
+        if owner.starts_with('/') { owner.to_owned() } else { format!("/{}", owner.replace('.', "/")) };
+    api.cluster.guard(&path, state::GuardedLoss::Data)?;
     api.cluster.record_change().await;
     set_aside::delete(api.cluster.unrestricted(), &copy).await?;
     Ok(response::ok(&copy_info(&api.cluster.state(), &copy)))

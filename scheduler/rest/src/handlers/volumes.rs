@@ -27,7 +27,13 @@ pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     if request.query.flag("measure", false) {
         volumes::measure(api.cluster.unrestricted(), MEASURE_PATIENCE).await;
     }
-    Ok(response::ok(&volume_list(&api.cluster.state(), &measurements(api))))
+    let (whole, group) = (api.cluster.unrestricted().state(), api.cluster.token_group());
+    let policy = whole.access.policy_in(&group);
+    let shared =
+        whole.volumes.values().filter(|claim| !claim.is_released).filter_map(|claim| claim.shared_id());
+    let granted =
+        shared.filter(|id| !group.contains(id) && policy.grants_volume(id)).map(str::to_owned).collect();
+    Ok(response::ok(&api::VolumeList { granted, ..volume_list(&api.cluster.state(), &measurements(api)) }))
 }
 
 /// Returns what the leader knows of the volumes that the client sees, by their keys.
@@ -105,10 +111,15 @@ pub(crate) async fn backup(api: &ApiContext, request: &ApiRequest, id: &str) -> 
     check_answers(api, &claim.agent)?;
     let budget =
         request.query.flag("snapshot", false).then(|| snapshot_budget(api, request, &claim)).transpose()?;
+    let stops = budget.is_none() && !request.query.flag("live", false);
+    let state = api.cluster.unrestricted().state();
+    for task in state.tasks_with_volumes(&claim).iter().filter(|task| stops && task.app.serves_data()) {
+        api.cluster.guard(task.app.id.as_str(), state::GuardedLoss::Backup)?;
+    }
     let transfer = begin(api, &claim, VolumeTransferKind::Backup, None).await?;
     let archive = match budget {
         Some(millis) => volumes::backup_snapshot(transfer, millis.into()).await?,
-        None => volumes::backup(transfer, !request.query.flag("live", false)).await?,
+        None => volumes::backup(transfer, stops).await?,
     };
     Ok(response::download("application/x-tar", archive))
 }

@@ -61,6 +61,11 @@ pub(crate) struct ApiRequest {
 }
 
 impl ApiRequest {
+    /// Whether it may touch the data, passwords and mirrors of a protected group.
+    pub fn overrides_protection(&self) -> bool {
+        self.headers.get(api::OVERRIDE_PROTECTION).is_some_and(|value| value == "true")
+    }
+
     /// Splits a request into its parsed head and its unread body.
     pub fn new(request: Request) -> (Self, Body) {
         let (mut parts, body) = request.into_parts();

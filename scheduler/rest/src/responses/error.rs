@@ -542,7 +542,12 @@ impl From<GroupRefusal> for ApiError {
             GroupRefusal::GroupExists(_) | GroupRefusal::AppExists(_) => Self::conflict(message),
             GroupRefusal::NoGroup(_) => Self::not_found_by_change(message),
             GroupRefusal::NotTopLevel(_) => Violations::invalid(vec![Violation::new("/", message)]).into(),
-            GroupRefusal::Permanent(_) | GroupRefusal::TooManyExpiries(_) => Self::conflict(message),
+            GroupRefusal::Permanent(_)
+            | GroupRefusal::TooManyExpiries(_)
+            | GroupRefusal::Protected { .. }
+            | GroupRefusal::ProtectedExpiry(_)
+            | GroupRefusal::OpensRoute(_) => Self::conflict(message),
+            GroupRefusal::NoRelease(..) => Self::not_found(message),
             GroupRefusal::NoVersion { .. } | GroupRefusal::NotOneGroup => Self::unprocessable(message),
             GroupRefusal::Modified(_) => Self::modified(message),
         }

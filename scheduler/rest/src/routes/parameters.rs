@@ -28,6 +28,11 @@ pub(super) const RELEASE: Field =
 pub(super) const USER: Field = Field("user", Text, "Who makes the release.");
 pub(super) const COMMIT: Field = Field("commit", Text, "The commit of the release.");
 pub(super) const DIRTY: Field = Field("dirty", Flag, "The working tree differed from that commit.");
+pub(super) const TO_RELEASE: Field = Field(
+    "to",
+    Text,
+    "The number of the release; without it, the last other one that has neither failed nor been rolled back.",
+);
 pub(super) const EXPIRES: Field =
     Field("expires", Text, "Seconds until the top-level group is deleted with its data, or `never`.");
 pub(super) const STRICT: Field = Field("strict", Flag, "Refuses documents with unknown fields.");

@@ -563,6 +563,11 @@ async fn a_token_changes_only_its_group() {
         ("PUT", "/v1/secrets/KEY", json!(null)),
         ("POST", "/v1/secrets/KEY?dryRun=true", json!(null)),
         ("POST", "/v1/releases/concealed", json!(null)),
+        ("POST", "/v1/plan/rollback/concealed", json!(null)),
+        ("PUT", "/v1/release", json!({"apps": [{"id": "/other/x", "cmd": "true"}]})),
+        ("PATCH", "/v1/variables/other", json!({"set": {"A": "1"}})),
+        ("PUT", "/v1/protection/other", json!(null)),
+        ("DELETE", "/v1/protection/other", json!(null)),
         ("PUT", "/v1/expiries/other?expires=1", json!(null)),
         ("PUT", "/v1/tokens-required", json!(null)),
     ] {

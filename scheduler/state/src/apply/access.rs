@@ -30,6 +30,9 @@ impl ApplyContext<'_> {
             }
             AccessCommand::SetPolicy { group, policy } => self.set_policy(group, policy)?,
             AccessCommand::SetQuota { group, quota } => self.set_quota(group, quota)?,
+            AccessCommand::SetProtection { group, is_protected } => {
+                self.set_protection(group, is_protected)?
+            }
             AccessCommand::PutSecret { name, secret } => self.put_secret(name, secret)?,
             AccessCommand::RemoveSecret { name } => {
                 access.secrets.remove(&name).ok_or(AccessRefusal::NoSecret(name))?;

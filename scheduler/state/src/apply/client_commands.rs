@@ -72,7 +72,12 @@ impl ApplyContext<'_> {
     }
 
     /// Checks what a command names. What a deployment changes besides that is checked once it is prepared.
-    fn check_command(&self, command: &Command) -> Result<(), RefusalReason> {
+    pub(super) fn check_command(&self, command: &Command) -> Result<(), RefusalReason> {
+        self.check_paths(command)?;
+        Ok(self.guard_command(command)?)
+    }
+
+    fn check_paths(&self, command: &Command) -> Result<(), RefusalReason> {
         let app = |app: &AppId| self.check_path(app.as_str());
         match command {
             Command::Deploy(deploy) => self.check_ids(deploy),
@@ -107,7 +112,8 @@ impl ApplyContext<'_> {
             {
                 self.check_path(subject)
             }
-            Command::SetIngressPage { id, .. } => self.check_path(id.as_str()),
+            Command::SetIngressPage { id, .. }
+            | Command::Access(AccessCommand::SetProtection { group: id, .. }) => self.check_path(id.as_str()),
             Command::Job(command) => self.check_job_command(command),
             Command::ChangeJob { expected, change } => {
                 self.check_path(&expected.id.path())?;
@@ -188,7 +194,8 @@ impl ApplyContext<'_> {
             others.try_for_each(|id| self.check_path(id.as_str()))?;
             self.state.check_names(prepared, &token_group)?;
         }
-        self.state.check_policies(prepared)
+        self.state.check_policies(prepared)?;
+        Ok(self.guard_deploy(prepared)?)
     }
 
     /// Judges the definition of a new or changed job.

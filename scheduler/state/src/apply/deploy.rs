@@ -47,7 +47,7 @@ pub(super) struct PreparedDeploy {
     pub(super) groups: GroupEdits,
     event_group: GroupId,
     apply_set: Option<(Arc<str>, Vec<Arc<str>>)>,
-    is_rollback: bool,
+    pub(super) is_rollback: bool,
 }
 
 impl PreparedDeploy {
@@ -206,6 +206,7 @@ impl ApplyContext<'_> {
         } else {
             entry.definition_bytes = entry.versions.push_measured(app.clone());
         }
+        entry.follow_schedule(app, changed.kind == ChangeKind::Restarted, self.state.now);
         entry.app = app.clone();
         if let Some(earlier) = changed.restores {
             entry.restore_inputs(earlier);
@@ -335,7 +336,10 @@ impl State {
     pub fn is_unchanged_by(&self, command: &Command) -> bool {
         let Command::Group(GroupCommand::Deploy(change)) = command.change() else { return false };
         let sets_lifetime = change.release.as_ref().is_some_and(|release| release.lifetime.is_some());
-        if sets_lifetime || !matches!(change.request, GroupRequest::Apply { .. }) {
+        if sets_lifetime
+            || !self.has_parts(&change.parts)
+            || !matches!(change.request, GroupRequest::Apply { .. })
+        {
             return false;
         }
         let resolved = self.resolve_for(command, change);

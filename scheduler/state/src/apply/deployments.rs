@@ -162,10 +162,12 @@ impl ApplyContext<'_> {
         // When the leader itself reverts after a failure, that is not refused: the limits count what a release goes back to.
         if self.requester.is_some() {
             self.state.check_policies(&prepared)?;
+            self.guard_deploy(&prepared)?;
         }
         if self.state.feature_level().since_0_3() {
             prepared.deployment.reverts = Some(Arc::new(reverted));
         }
+        self.revert_parts(&found.clone());
         self.cancel(id, Some(by), None);
         Ok(self.accept(prepared))
     }

@@ -28,6 +28,14 @@ impl State {
             return Err(GroupRefusal::NotTopLevel(group.clone()));
         }
         let Lifetime::Seconds(seconds) = lifetime else { return Ok(None) };
+        if self
+            .access
+            .protected
+            .iter()
+            .any(|other| other.contains(group.as_str()) || group.contains(other.as_str()))
+        {
+            return Err(GroupRefusal::ProtectedExpiry(group.clone()));
+        }
         let is_used = || {
             self.has_apps(group.as_str())
                 || self.app_by_path(group.as_str()).is_some()
@@ -113,7 +121,14 @@ impl ApplyContext<'_> {
         let outcome = self.accept(prepared);
         self.remove_belongings(&group, &seen);
         let request = format!("DELETE /v2/groups{group}");
-        let by = Requester { name: "its expiry".into(), group, address: None, request, wipes: true };
+        let by = Requester {
+            name: "its expiry".into(),
+            group,
+            address: None,
+            request,
+            wipes: true,
+            overrides_protection: false,
+        };
         self.state.access.audit.push_change(AuditEntry { at: self.state.now, ..AuditEntry::new(by, None) });
         Ok(outcome)
     }

@@ -1,47 +1,58 @@
 //! Records changes as releases of their groups, and keeps these within their limits.
 
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use base::ids::{AppId, GroupId};
+use base::ids::GroupId;
 use base::limits::{ALL_RELEASES_BYTES_MAX, RELEASE_BYTES_MAX, RELEASE_TEXT_BYTES_MAX, RELEASES_MAX};
 use mutants::Mutant;
 use spec::app::StoredApp;
+use spec::job::Job;
+use spec::task::image::pushed_name;
 
 use super::ApplyContext;
 use super::groups::resolve;
 use crate::model::{
-    Deploy, GroupDeploy, GroupRefusal, GroupRelease, Outcome, RefusalReason, ReleaseNote, ReleaseRequest,
-    State, groups_around,
+    Deploy, GroupDeploy, GroupRefusal, GroupRelease, GroupRequest, ImageTag, Outcome, PushedImage,
+    RefusalReason, ReleaseNote, ReleaseParts, State, definitions_of, groups_around,
 };
 
 impl ApplyContext<'_> {
-    /// Accepts or refuses a change that is a release.
-    pub(super) fn deploy_release(
-        &mut self,
-        change: GroupDeploy,
-        request: ReleaseRequest,
-    ) -> Result<Outcome, RefusalReason> {
+    /// Accepts or refuses a change that is a release, or has the parts of one.
+    pub(super) fn deploy_release(&mut self, mut change: GroupDeploy) -> Result<Outcome, RefusalReason> {
+        let (request, parts) = (change.release.take(), std::mem::take(&mut change.parts));
+        let is_return = change.request == GroupRequest::ReturnApps;
         let mut new_expiry = None;
-        if let Some(lifetime) = request.lifetime {
+        if let Some(lifetime) = request.as_ref().and_then(|request| request.lifetime) {
             let group = only_top_level_group(&change.deploy).ok_or(GroupRefusal::NotOneGroup)?;
             self.check_path(group.as_str())?;
             new_expiry = Some((self.state.expiry_after(&group, lifetime, change.deploy.id)?, group));
         }
-        let token_group = self.token_group();
-        let mut groups = BTreeSet::new();
-        let outcome = self.deploy(change.deploy.id, |state| {
-            let change = resolve(state, change, &token_group)?;
-            let put = change.deploy.put.iter().map(|put| &put.app.0.id);
-            groups = put.chain(&change.deploy.remove).flat_map(recording_groups).collect();
-            Ok(change)
+        let mut groups: BTreeSet<GroupId> =
+            parts.jobs.iter().flat_map(|job| recording_groups(&job.id.path())).collect();
+        groups.extend(parts.returns_to.iter().map(|(group, _)| group.clone()));
+        let adopted =
+            Vec::from_iter(parts.jobs.iter().filter_map(|job| Some(self.state.job(&job.id)?.job.clone())));
+        let outcome = self.with_parts(&parts, change, |context, change| {
+            let token_group = context.token_group();
+            context.deploy(change.deploy.id, |state| {
+                let change = resolve(state, change, &token_group)?;
+                let apps = change.deploy.put.iter().map(|put| &put.app.0.id).chain(&change.deploy.remove);
+                groups.extend(apps.flat_map(|app| recording_groups(app.as_str())));
+                Ok(change)
+            })
         })?;
         if let Some((expiry, group)) = new_expiry {
             self.state.set_expiry(group, expiry);
         }
-        let by = self.requester.as_ref().map(|by| by.name.clone()).unwrap_or_default();
+        let Some(request) = request else { return Ok(outcome) };
+        let own = if is_return && self.state.feature_level().since_0_6() { "auto-revert" } else { "" };
+        let by = self.requester.as_ref().map_or_else(|| own.into(), |by| by.name.clone());
         groups.retain(|group| self.state.has_group(group.as_str()));
-        groups.into_iter().for_each(|group| self.state.record_release(group, &by, &request.note));
+        for group in groups {
+            self.state.adopt_jobs(&group, &adopted);
+            self.state.record_release(group, &by, &request.note, &parts);
+        }
         self.state.trim_releases(ALL_RELEASES_BYTES_MAX);
         Ok(outcome)
     }
@@ -52,15 +63,73 @@ fn only_top_level_group(deploy: &Deploy) -> Option<GroupId> {
     GroupId::parse(groups.next()?.filter(|first| groups.all(|other| other == Some(first)))?).ok()
 }
 
-fn recording_groups(app: &AppId) -> impl Iterator<Item = GroupId> {
-    let root = Some(GroupId::of_app(app)).filter(GroupId::is_root);
-    groups_around(app.as_str()).filter_map(|path| GroupId::parse(path).ok()).chain(root)
+/// Returns the groups whose releases have the app or job at `path`.
+pub(super) fn recording_groups(path: &str) -> Vec<GroupId> {
+    let groups = Vec::from_iter(groups_around(path).filter_map(|path| GroupId::parse(path).ok()));
+    if groups.is_empty() { vec![GroupId::root()] } else { groups }
 }
 
 impl State {
-    fn record_release(&mut self, group: GroupId, by: &Arc<str>, note: &ReleaseNote) {
+    /// Adds jobs that a release saves for the first time to the earlier releases, as they were. A rollback would else remove them.
+    fn adopt_jobs(&mut self, group: &GroupId, before: &[Arc<Job>]) {
+        let mut releases = self.releases_of_group(group).to_vec();
+        let is_known =
+            |job: &Job| releases.last().is_none_or(|last| last.jobs.iter().any(|it| it.id == job.id));
+        let own =
+            before.iter().filter(|job| recording_groups(&job.id.path()).contains(group) && !is_known(job));
+        let own = Vec::from_iter(own);
+        if own.is_empty() {
+            return;
+        }
+        for release in releases.iter_mut().map(Arc::make_mut) {
+            release.jobs.retain(|job| own.iter().all(|other| other.id != job.id));
+            release.jobs.extend(own.iter().copied().cloned());
+        }
+        self.group_releases.insert(group.clone(), releases.into());
+    }
+
+    /// Returns the jobs of the group's next release: those of this change, and those of the last release that are left.
+    fn released_jobs(&self, group: &GroupId, parts: &ReleaseParts) -> Vec<Arc<Job>> {
+        let earlier = self.releases_of_group(group);
+        let restored = earlier.iter().filter(|it| parts.returns_to == Some((group.clone(), it.number)));
+        let earlier = restored.chain(earlier.last()).flat_map(|release| &release.jobs);
+        let new = parts.jobs.iter().filter(|job| recording_groups(&job.id.path()).contains(group));
+        let mut seen = BTreeSet::new();
+        let jobs = new.chain(earlier).filter(|job| seen.insert(&job.id));
+        jobs.filter_map(|job| Some(self.job(&job.id)?.job.clone())).collect()
+    }
+
+    /// Returns the group's tags that stand for what its apps and these jobs run.
+    fn released_images(&self, group: &GroupId, jobs: &[Arc<Job>]) -> Vec<(ImageTag, PushedImage)> {
+        let mut used = Vec::from_iter(
+            self.released_apps(group)
+                .map(|entry| (entry.app.id.to_string(), entry.app.pushed_images.clone())),
+        );
+        for (job, definition) in
+            jobs.iter().flat_map(|job| definitions_of(job).into_iter().map(move |it| (job, it)))
+        {
+            let path = job.id.path();
+            used.push((path.clone(), definition.find_pushed_images(|name| self.pushed_image(&path, name))));
+        }
+        let mut tags = BTreeMap::new();
+        for (path, images) in &used {
+            for (name, tree) in images {
+                let found = self.store.image_for(path, &pushed_name(name));
+                let own =
+                    found.filter(|(tag, image)| group.contains(tag.group.as_str()) && image.tree == *tree);
+                tags.extend(own.map(|(tag, image)| (tag.clone(), PushedImage::clone(image))));
+            }
+        }
+        tags.into_iter().collect()
+    }
+
+    fn record_release(&mut self, group: GroupId, by: &Arc<str>, note: &ReleaseNote, parts: &ReleaseParts) {
         let version = self.root_version;
-        let mut bytes = 0;
+        let jobs = self.released_jobs(&group, parts);
+        let images =
+            if self.feature_level().since_0_6() { self.released_images(&group, &jobs) } else { Vec::new() };
+        let mut bytes: usize =
+            jobs.iter().map(|job| serde_json::to_vec(job).map_or(0, |json| json.len())).sum();
         let entries = self
             .released_apps(&group)
             .filter(|entry| !mutants::is_enabled(Mutant::PartialRelease) || entry.app.version == version);
@@ -72,10 +141,11 @@ impl State {
             .collect();
         let earlier = self.releases_of_group(&group);
         // A timer that deploys the same again and again must not push out the history.
-        if earlier
-            .last()
-            .is_some_and(|last| apps.is_some() && (&last.by, &last.note, &last.apps) == (by, note, &apps))
-        {
+        if earlier.last().is_some_and(|last| {
+            apps.is_some()
+                && (&last.by, &last.note, &last.apps) == (by, note, &apps)
+                && (&last.jobs, &last.images) == (&jobs, &images)
+        }) {
             return;
         }
         let release = GroupRelease {
@@ -84,7 +154,10 @@ impl State {
             by: by.clone(),
             note: note.clone(),
             bytes: 3 * RELEASE_TEXT_BYTES_MAX + if apps.is_some() { bytes } else { 0 },
+            jobs: if apps.is_some() { jobs } else { Vec::new() },
             apps,
+            images,
+            returns_to: parts.returns_to.as_ref().filter(|(of, _)| *of == group).map(|(_, number)| *number),
         };
         let kept = &earlier[earlier.len().saturating_sub(RELEASES_MAX - 1)..];
         let releases = kept.iter().cloned().chain([Arc::new(release)]).collect();

@@ -21,7 +21,7 @@ use super::{ApplyContext, shared};
 use crate::model::definition_changes::ChangeKind;
 use crate::model::{
     Deploy, Group, GroupCommand, GroupDeploy, GroupOriginals, GroupRefusal, GroupRequest, Outcome, PutApp,
-    RefusalReason, State, groups_around, scaled_instances,
+    RefusalReason, ReleaseParts, State, groups_around, scaled_instances,
 };
 
 /// The groups that a change sets or (`None`) removes. A group in which something is left is not removed.
@@ -73,10 +73,12 @@ impl ApplyContext<'_> {
                 self.state.set_expiry(group, expiry);
                 Ok(Outcome::Done)
             }
-            GroupCommand::Deploy(mut change) => {
-                if let Some(request) = change.release.take() {
-                    return self.deploy_release(*change, request);
-                }
+            GroupCommand::Deploy(change)
+                if change.release.is_some() || change.parts != ReleaseParts::default() =>
+            {
+                self.deploy_release(*change)
+            }
+            GroupCommand::Deploy(change) => {
                 let token_group = self.token_group();
                 let keeping =
                     change.deploy.restart.iter().filter(|_| change.request == GroupRequest::KeepImages);
@@ -131,7 +133,7 @@ pub(super) fn resolve(
     change: GroupDeploy,
     token_group: &GroupId,
 ) -> Result<ResolvedDeploy, RefusalReason> {
-    let GroupDeploy { deploy, request, address, if_match, release: _ } = change;
+    let GroupDeploy { deploy, request, address, if_match, release: _, parts: _ } = change;
     if let Some((path, version)) = if_match
         && state.version_of(&path) != Some(version)
     {

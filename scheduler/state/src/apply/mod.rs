@@ -26,6 +26,8 @@ mod jobs;
 mod masters;
 mod network;
 mod placements;
+mod protection;
+mod release_parts;
 mod releases;
 mod reports;
 mod requeue;
@@ -146,6 +148,7 @@ impl ApplyContext<'_> {
             Command::Volume(command) => self.apply_volume_command(command),
             Command::ExpireLeases { tasks } => Ok(self.expire_leases(&tasks)),
             Command::Autoscale { id, app, decision } => self.autoscale(id, &app, decision),
+            Command::StartScheduled { app, planned_until } => Ok(self.start_scheduled(&app, planned_until)),
             Command::SetTimeBack { to } => Ok(self.set_time_back(to)),
             Command::SetIngressPage { id, kind, page } => self.state.set_ingress_page(id, kind, page),
             Command::Alert(command) => self.state.alerting.apply(command, self.state.now),

@@ -31,7 +31,9 @@ impl State {
         let restarts = deployment.actions().filter(|action| action.kind == ActionKind::RestartApplication);
         let entries = restarts.filter_map(|action| self.app(&action.app));
         let mut releases: Vec<Release> = entries
-            .filter(|entry| entry.stable_version.is_some() && is_replaced(entry))
+            .filter(|entry| {
+                entry.stable_version.is_some() && entry.app.schedule.is_none() && is_replaced(entry)
+            })
             .map(|entry| Release {
                 app: entry.app.id.clone(),
                 has_canaries: deployment.reverts.is_none()

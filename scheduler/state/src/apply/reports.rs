@@ -74,6 +74,7 @@ impl ApplyContext<'_> {
             self.count_memory_kills(&before, after.memory_kills);
             self.emit_task_changes(before.clone(), after.clone(), &report.message);
             self.record_crashes(&before, &after);
+            self.end_completed(&after);
         }
     }
 

@@ -96,7 +96,7 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    fn tag_image(
+    pub(super) fn tag_image(
         &mut self,
         tag: ImageTag,
         tree: TreeId,

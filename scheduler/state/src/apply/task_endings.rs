@@ -269,7 +269,10 @@ impl ApplyContext<'_> {
             let Some(task) = self.state.remove_task(id) else {
                 continue;
             };
-            self.queue_restart(&task);
+            let gone = Ending::new(TaskState::Gone, message, self.state.now);
+            if task.app.schedule.is_none() || self.end_scheduled(&task, &gone) == InstanceFate::GoesOn {
+                self.queue_restart(&task);
+            }
             self.record_service(&task, self.state.now);
             self.state.charge(&task);
             self.note_stray_writer(&task);
@@ -280,10 +283,7 @@ impl ApplyContext<'_> {
             }
             match id.app() {
                 Some(app) => self.drop_removed_app(app),
-                None => {
-                    let ending = Ending::new(TaskState::Gone, message, self.state.now);
-                    self.end_attempt(&task, &ending);
-                }
+                None => self.end_attempt(&task, &gone),
             }
         }
         Outcome::Done

@@ -149,11 +149,15 @@ impl<'a> TimeVisitor<'a> {
         change_all(&mut state.store.images, |image| self.times([&mut image.pushed_at]));
         change_all(&mut state.access.tokens, |token| self.times([&mut token.created_at]));
         change_all(&mut state.access.secrets, |secret| {
-            self.times(secret.put_at.iter_mut().chain([&mut secret.changed_at]))
+            self.times(secret.put_at.iter_mut().chain([&mut secret.changed_at]));
+            self.times(
+                secret.former.iter_mut().flat_map(|former| [&mut former.changed_at, &mut former.until]),
+            );
         });
         for (group, mut releases) in state.group_releases.clone() {
             for release in Arc::make_mut(&mut releases).iter_mut().map(Arc::make_mut) {
                 self.times([&mut release.version]);
+                self.times(release.images.iter_mut().map(|(_, image)| &mut image.pushed_at));
                 release.apps.iter_mut().flatten().for_each(|app| self.definition(&mut app.0));
             }
             state.group_releases.insert(group, releases);
@@ -186,6 +190,9 @@ impl<'a> TimeVisitor<'a> {
         }
         self.failures(Arc::make_mut(&mut entry.failures));
         self.evictions(&mut entry.evictions);
+        if let Some(runs) = entry.scheduled_runs.as_deref_mut() {
+            self.times(runs.due_since.iter_mut().chain(&mut runs.ended_at).chain([&mut runs.planned_until]));
+        }
         let decisions = Arc::make_mut(&mut entry.scale_decisions).iter_mut();
         self.times(decisions.flat_map(|decision| [&mut decision.replaces, &mut decision.version]));
     }

@@ -148,9 +148,11 @@ impl State {
     }
 
     /// Returns the tasks of an app that get traffic: those that serve. As in DNS, tasks on unresponsive or lost agents count only if
-    /// there are no others, since an agent may only be cut off from the masters.
+    /// there are no others, since an agent may only be cut off from the masters. So do those that `keepUnhealthy` keeps.
     pub(super) fn serving_tasks(&self, app: &AppId) -> Vec<&Task> {
-        let tasks = self.tasks_of(app).filter(|task| task.is_serving() || may_still_serve(task));
+        let tasks = self
+            .tasks_of(app)
+            .filter(|task| task.is_serving() || may_still_serve(task) || is_kept_unhealthy(task));
         let (ready, doubtful): (Vec<&Task>, _) =
             tasks.map(|task| &**task).partition(|task| self.is_sure(task));
         if ready.is_empty() { doubtful } else { ready }
@@ -279,6 +281,13 @@ fn may_still_serve(task: &Task) -> bool {
         && task.started_at.is_some()
         && (task.app.health_checks.is_empty() || task.health_verdict() == Some(true))
         && task.passes_readiness_checks()
+}
+
+fn is_kept_unhealthy(task: &Task) -> bool {
+    task.goal == Goal::Running
+        && task.condition == crate::model::Condition::Running
+        && task.stays_unhealthy()
+        && task.is_unhealthy()
 }
 
 fn http_route(app: &AppId, route: &AppRoute, is_trusted: &dyn Fn(&str) -> bool) -> HttpRoute {

@@ -177,9 +177,13 @@ impl State {
         for job in self.jobs.values().map(|entry| &entry.job).chain(self.runs.values().map(|run| &run.job)) {
             job.trees().for_each(|tree| add(&job.id.path(), tree));
         }
+        let releases = || self.group_releases.values().flat_map(|releases| releases.iter());
+        for release in releases() {
+            release.images.iter().for_each(|(tag, image)| add(tag.group.as_str(), image.tree));
+            release.jobs.iter().for_each(|job| job.trees().for_each(|tree| add(&job.id.path(), tree)));
+        }
         let mut add_app = |app: &App| app.trees().for_each(|tree| add(app.id.as_str(), tree));
-        let releases = self.group_releases.values().flat_map(|releases| releases.iter());
-        releases.flat_map(|release| release.definitions()).for_each(|app| add_app(app));
+        releases().flat_map(|release| release.definitions()).for_each(|app| add_app(app));
         for entry in self.apps.values() {
             add_app(&entry.app);
             entry.versions.kept().0.into_iter().for_each(|newest| add_app(newest));

@@ -259,6 +259,9 @@ impl Requirement {
             RequirementKind::Protocol(protocol) => {
                 format!("needs an agent with protocol {protocol}, this one has {}: upgrade it", info.version)
             }
+            RequirementKind::Data { hostname, .. } if hostname.is_empty() => {
+                "the task belongs on another machine, such as that of the apps with sharesMachine".to_owned()
+            }
             RequirementKind::Data { hostname, .. } => format!("the data of this instance is on {hostname}"),
             RequirementKind::HeldData => "the volumes of this instance are being copied".to_owned(),
             RequirementKind::Attribute(constraint) | RequirementKind::Distribution { constraint, .. } => {

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use base::ids::GroupId;
 use base::time::Timestamp;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use keys::TokenHash;
 use serde::{Deserialize, Serialize};
 use spec::policy::{GroupLimits, Policy};
 use spec::quota::Quota;
 
-use super::{AuditLog, State};
+use super::{AuditLog, FormerSecret, State};
 
 /// The access tokens, policies, secrets and the audit log.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -29,6 +29,8 @@ pub struct Access {
     pub quotas: OrdMap<GroupId, Quota>,
     /// The secrets, by name.
     pub secrets: OrdMap<Arc<str>, Arc<SecretRecord>>,
+    /// The groups whose data, passwords and mirrors only a request that says so may touch. A group can be one before it exists.
+    pub protected: OrdSet<GroupId>,
     pub audit: AuditLog,
 }
 
@@ -153,6 +155,8 @@ pub struct SecretRecord {
     pub earlier: Vec<[u8; 16]>,
     /// When a value was last stored unconditionally; 0 if none was. `None` if the value was stored before 0.5.
     pub put_at: Option<Timestamp>,
+    /// The values that releases have replaced, the oldest first. A value that is stored in any other way ends them.
+    pub former: Vec<FormerSecret>,
 }
 
 base::tagged_fields!(SecretRecord {
@@ -160,6 +164,7 @@ base::tagged_fields!(SecretRecord {
     2 changed_at;
     3 earlier = Vec::new();
     4 put_at = None;
+    5 former = Vec::new();
 });
 
 /// Who has sent a request to the REST API, and what it was.
@@ -174,6 +179,8 @@ pub struct Requester {
     pub request: String,
     /// Whether the request asks to delete the data of the apps and jobs that it removes. Otherwise that is set aside.
     pub wipes: bool,
+    /// Whether it may do what a protected group forbids.
+    pub overrides_protection: bool,
 }
 
 base::tagged_fields!(Requester {
@@ -182,6 +189,7 @@ base::tagged_fields!(Requester {
     3 address = None;
     4 request = String::new();
     5 wipes = false;
+    6 overrides_protection = false;
 });
 
 base::serde_as_tagged_fields!(AccessTokenRecord, GroupPolicy, SecretRecord, Requester);
@@ -190,9 +198,16 @@ impl State {
     /// Returns the secret with this name if the app, job or group with that path may have it.
     pub fn secret_for(&self, path: &str, name: &str) -> Option<&Arc<SecretRecord>> {
         let name = name.trim_start_matches('/');
-        let secret = self.access.secrets.get(name)?;
+        let secret = self.access.secrets.get(name).filter(|_| !name.ends_with(VARIABLES))?;
         secret_group(name).is_some_and(|group| group.contains(path)).then_some(secret)
     }
+}
+
+const VARIABLES: &str = "/.variables";
+
+/// Returns the name of the secret that has the variables of a group. No task gets it.
+pub fn variables_secret(group: &GroupId) -> String {
+    format!("{}{VARIABLES}", &group.as_str()[1..])
 }
 
 /// Returns what the value of a secret is encrypted for, so that none can take the place of another one.

@@ -34,6 +34,8 @@ pub enum AccessCommand {
     Record { changes: Vec<AuditEntry>, refusals: Vec<AuditEntry> },
     /// Sets the quota of a group, or removes it. No task is ended for that.
     SetQuota { group: GroupId, quota: Option<Quota> },
+    /// Protects a group, or ends that.
+    SetProtection { group: GroupId, is_protected: bool },
 }
 
 impl AccessCommand {
@@ -135,7 +137,11 @@ impl Command {
         };
         match self {
             Self::Deploy(deploy) => apps(deploy),
-            Self::Group(GroupCommand::Deploy(change)) => apps(&change.deploy),
+            Self::Group(GroupCommand::Deploy(change)) => {
+                let secrets = change.parts.secrets.iter().map(|(name, _)| name.clone());
+                let jobs = change.parts.jobs.iter().map(|job| job.id.as_str().into());
+                within_limits(secrets.chain(apps(&change.deploy)).chain(jobs))
+            }
             Self::KillTasks { tasks, .. } => within_limits(tasks.iter().map(task)),
             Self::Volume(command) => vec![command.volume.to_string().into()],
             Self::Job(JobCommand::Create { job }) => vec![job.id.as_str().into()],

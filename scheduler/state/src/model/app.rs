@@ -64,6 +64,8 @@ pub struct AppEntry {
     pub scale_decisions: Arc<[ScaleDecision]>,
     /// A Traefik that has since been changed or removed covered its labels, and may have been all that protected them.
     pub(crate) was_behind_traefik: bool,
+    /// Set if the app has a `schedule`.
+    pub(crate) scheduled_runs: Option<Box<super::ScheduledRuns>>,
     /// Derived: how many tasks the app has, by kind.
     pub task_summary: TaskSummary,
     /// Derived: the tasks per attribute value, for constraints that depend on them.
@@ -96,6 +98,7 @@ impl AppEntry {
             evictions: Vector::new(),
             scale_decisions: Arc::default(),
             was_behind_traefik: false,
+            scheduled_runs: None,
             task_summary: TaskSummary::default(),
             unsettled: UnsettledTasks::default(),
         }

@@ -242,8 +242,14 @@ mod tests {
 
     fn entry(number: u64) -> AuditEntry {
         let request = format!("PUT /v2/apps/web-{number}");
-        let by =
-            Requester { name: "ann".into(), group: GroupId::root(), address: None, request, wipes: false };
+        let by = Requester {
+            name: "ann".into(),
+            group: GroupId::root(),
+            address: None,
+            request,
+            wipes: false,
+            overrides_protection: false,
+        };
         let subjects: Vec<Arc<str>> = vec!["/web".into(); number as usize % 3];
         AuditEntry { number, subjects, ..AuditEntry::new(by, None) }
     }

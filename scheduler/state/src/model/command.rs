@@ -137,6 +137,8 @@ pub enum Command {
         kind: routes::PageKind,
         page: Option<std::sync::Arc<super::IngressPage>>,
     },
+    /// Has an app with a `schedule` run, unless its schedule was followed up to this time already.
+    StartScheduled { app: AppId, planned_until: Timestamp },
 }
 
 impl Command {

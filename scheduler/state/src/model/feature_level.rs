@@ -175,8 +175,13 @@ impl Command {
                 FeatureLevel::LEVEL_17
             }
             Command::Group(GroupCommand::Deploy(change))
-                if change.request == super::GroupRequest::ReturnApps =>
+                if change.request == super::GroupRequest::ReturnApps
+                    || change.parts != super::ReleaseParts::default() =>
             {
+                FeatureLevel::LEVEL_18
+            }
+            _ if self.put_apps().iter().any(|put| put.app.0.has_fields_after_0_5()) => FeatureLevel::LEVEL_18,
+            Command::StartScheduled { .. } | Command::Access(AccessCommand::SetProtection { .. }) => {
                 FeatureLevel::LEVEL_18
             }
             Command::Volume(VolumeCommand {

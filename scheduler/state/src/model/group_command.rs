@@ -11,7 +11,7 @@ use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::group::GroupDefinition;
 
-use super::{Deploy, GroupExpiry, Lifetime, ReleaseRequest};
+use super::{Deploy, GroupExpiry, GuardedLoss, Lifetime, ReleaseParts, ReleaseRequest};
 
 /// One change of groups.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,6 +41,8 @@ pub struct GroupDeploy {
     pub if_match: Option<(String, Timestamp)>,
     /// What the groups record of the change, if it is a release.
     pub release: Option<ReleaseRequest>,
+    /// What changes together with the apps.
+    pub parts: ReleaseParts,
 }
 
 base::tagged_fields!(GroupDeploy {
@@ -49,6 +51,7 @@ base::tagged_fields!(GroupDeploy {
     3 address;
     4 if_match = None;
     5 release = None;
+    6 parts = ReleaseParts::default();
 });
 base::serde_as_tagged_fields!(GroupDeploy);
 
@@ -99,4 +102,16 @@ pub enum GroupRefusal {
     Permanent(GroupId),
     #[error("There are {0} groups that expire already")]
     TooManyExpiries(usize),
+    #[error(
+        "The group {group} is protected, and this would {loss}. Nothing was changed. To do it anyway, add --override-protection"
+    )]
+    Protected { group: GroupId, loss: GuardedLoss },
+    #[error("A group cannot both expire and be protected, and {0} would")]
+    ProtectedExpiry(GroupId),
+    #[error(
+        "The rollback would serve {0} without its password. Nothing was changed. To do it anyway, add --override-protection"
+    )]
+    OpensRoute(String),
+    #[error("The group {0} has no release {1}")]
+    NoRelease(GroupId, u64),
 }

@@ -7,13 +7,17 @@
 
 use std::sync::Arc;
 
-use base::ids::{AppId, GroupId};
+use base::ids::{AppId, DeploymentId, GroupId};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::{App, StoredApp};
+use spec::job::Job;
 
 use super::definition_changes::{ChangeKind, compare};
-use super::{AppEntry, Lifetime, PutApp, State, VersionVerdict};
+use super::{
+    AppEntry, Deploy, GroupDeploy, GroupRequest, ImageTag, Lifetime, PushedImage, PutApp, ReleaseParts,
+    State, VersionVerdict,
+};
 
 /// What a client says about a release. Unknown texts are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,6 +58,12 @@ pub struct GroupRelease {
     pub apps: Option<Vec<StoredApp>>,
     /// About its size in a snapshot.
     pub bytes: usize,
+    /// The jobs that this release or an earlier one has saved, each after those that it depends on.
+    pub jobs: Vec<Arc<Job>>,
+    /// The group's tags that its apps and these jobs use.
+    pub images: Vec<(ImageTag, PushedImage)>,
+    /// The number of the release to which it has rolled back.
+    pub returns_to: Option<u64>,
 }
 
 base::tagged_fields!(GroupRelease {
@@ -63,6 +73,9 @@ base::tagged_fields!(GroupRelease {
     4 note;
     5 apps = None;
     6 bytes;
+    7 jobs = Vec::new();
+    8 images = Vec::new();
+    9 returns_to = None;
 });
 base::serde_as_tagged_fields!(ReleaseNote, GroupRelease);
 
@@ -102,6 +115,58 @@ impl State {
         Some((put.collect(), added.cloned().collect()))
     }
 
+    /// Returns the change that rolls a group back to a release, and is one itself; `None` if it has no definitions. The `note` gets
+    /// the commit of that release.
+    pub fn rollback_to(
+        &self,
+        group: &GroupId,
+        release: &GroupRelease,
+        id: DeploymentId,
+        note: ReleaseNote,
+        keeps_passwords: bool,
+    ) -> Option<GroupDeploy> {
+        let (mut put, remove) = self.return_to(group, release)?;
+        put.iter_mut().filter(|_| keeps_passwords).for_each(|put| self.keep_passwords(&mut put.app.0));
+        let note =
+            ReleaseNote { commit: release.note.commit.clone(), is_dirty: release.note.is_dirty, ..note };
+        let is_whole = self.feature_level().since_0_6();
+        Some(GroupDeploy {
+            deploy: Deploy { force: true, put, remove, ..Deploy::new(id) },
+            request: if is_whole { GroupRequest::ReturnApps } else { GroupRequest::Apps },
+            address: GroupId::root(),
+            if_match: None,
+            release: Some(ReleaseRequest { note, lifetime: None }),
+            parts: ReleaseParts {
+                returns_to: is_whole.then(|| (group.clone(), release.number)),
+                ..ReleaseParts::default()
+            },
+        })
+    }
+
+    /// Returns the jobs that a return to this release removes, each before those that it depends on.
+    pub fn jobs_added_since(&self, group: &GroupId, release: &GroupRelease) -> Vec<Arc<Job>> {
+        let latest = self.releases_of_group(group).last().into_iter().flat_map(|last| last.jobs.iter().rev());
+        let is_added = |job: &&Arc<Job>| {
+            self.jobs.contains_key(&job.id) && release.jobs.iter().all(|it| it.id != job.id)
+        };
+        latest.filter(is_added).cloned().collect()
+    }
+
+    /// Whether a later release has rolled this one back, and none has returned to it since.
+    pub fn is_rolled_back(&self, group: &GroupId, release: &GroupRelease) -> bool {
+        self.lineage(group).all(|other| other.number != release.number)
+    }
+
+    /// Returns the releases that have led to the present, the latest first. A rollback leads to its target.
+    fn lineage(&self, group: &GroupId) -> impl Iterator<Item = &Arc<GroupRelease>> + use<'_> {
+        let mut next = u64::MAX;
+        self.releases_of_group(group).iter().rev().filter(move |release| {
+            let is_next = release.number <= next;
+            next = release.returns_to.filter(|_| is_next).unwrap_or(next);
+            is_next
+        })
+    }
+
     /// Whether a return to this release would change nothing.
     pub fn is_current_release(&self, group: &GroupId, release: &GroupRelease) -> bool {
         let is_same = |app: &Arc<App>| {
@@ -113,6 +178,8 @@ impl State {
         };
         self.released_apps(group).all(|entry| release.has_app(&entry.app.id))
             && release.definitions().all(is_same)
+            && self.has_jobs_and_images(&release.jobs, &release.images)
+            && self.jobs_added_since(group, release).is_empty()
     }
 
     /// Whether one of the versions that a release has made is known to have failed.
@@ -123,7 +190,8 @@ impl State {
         })
     }
 
-    /// Returns the release to which a group goes back by default: the last one that differs from the present, and has not failed.
+    /// Returns the release to which a group goes back by default: the last one that differs from the present, and has neither
+    /// failed nor been rolled back.
     pub fn previous_release(&self, group: &GroupId, now: Timestamp) -> Option<&Arc<GroupRelease>> {
         let releases = self.releases_of_group(group);
         let mut failed = releases.to_vec();
@@ -137,6 +205,12 @@ impl State {
                     })
             })
         };
-        releases.iter().rfind(|release| !self.is_current_release(group, release) && is_sound(release))
+        // A rollback may differ from its target, in the passwords that it has kept.
+        let mut reached = None;
+        self.lineage(group).find(|release| {
+            let is_current = reached == Some(release.number) || self.is_current_release(group, release);
+            reached = release.returns_to.filter(|_| is_current);
+            !is_current && is_sound(release)
+        })
     }
 }

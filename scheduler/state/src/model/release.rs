@@ -122,6 +122,7 @@ impl State {
         let are_stragglers = entry.app.per_agent && entry.has_stable_config();
         summary.outdated > 0
             && !are_stragglers
+            && entry.app.schedule.is_none()
             && (summary.settled_outdated > 0 || self.unsettled_tasks(&entry.app.id).iter().any(is_old))
     }
 

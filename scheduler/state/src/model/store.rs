@@ -99,7 +99,7 @@ impl TreeStore {
     }
 
     /// Returns the tree of a tag, if it has this content and an agent holds it.
-    pub(crate) fn tree_with_content(&self, tag: &ImageTag, content_id: &str) -> Option<TreeId> {
+    pub fn tree_with_content(&self, tag: &ImageTag, content_id: &str) -> Option<TreeId> {
         let image = self.images.get(tag).filter(|image| image.content_id.as_deref() == Some(content_id))?;
         let record = self.trees.get(&TreeKey { group: tag.group.clone(), tree: image.tree })?;
         (!record.holders.is_empty()).then_some(image.tree)

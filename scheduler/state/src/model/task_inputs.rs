@@ -1,8 +1,8 @@
 //! What the tasks of a configuration take from outside its definition: the image that a tag means, secrets, and artifacts.
 //!
 //! The first task that runs pins the image, and later tasks of that configuration get the same one, also after a rollback. A
-//! restart or a change makes a new configuration, which resolves the tag again. Secrets and artifacts are read at each start, so a
-//! rollback can only name them.
+//! restart or a change makes a new configuration, which resolves the tag again. Artifacts, and secrets that no release has
+//! brought, are read at each start, so a rollback can only name them.
 
 mod finished;
 
@@ -15,7 +15,7 @@ use spec::app::App;
 use spec::task::image::{ImageHashes, ImagePin, pushed_name};
 
 pub use self::finished::FinishedCounts;
-use super::{AppEntry, Command, JobCommand, State, Task};
+use super::{AppEntry, Command, GroupCommand, JobCommand, State, Task};
 
 /// The inputs of one configuration of an app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,12 +131,15 @@ impl State {
 
     /// Pretends that the files which a command names are uploaded. Only for a dry run, before which clients upload nothing.
     pub fn assume_uploads(&mut self, command: &Command) {
-        let job = match command.change() {
-            Command::Job(JobCommand::Create { job } | JobCommand::Update { job, .. }) => Some(job),
-            _ => None,
+        let jobs = match command.change() {
+            Command::Job(JobCommand::Create { job } | JobCommand::Update { job, .. }) => {
+                std::slice::from_ref(job)
+            }
+            Command::Group(GroupCommand::Deploy(change)) => &change.parts.jobs,
+            _ => &[],
         };
         let of_apps = command.put_apps().iter().flat_map(|put| put.app.0.trees());
-        for tree in of_apps.chain(job.into_iter().flat_map(|job| job.trees())) {
+        for tree in of_apps.chain(jobs.iter().flat_map(|job| job.trees())) {
             self.store.trees.entry(TreeKey { group: GroupId::root(), tree }).or_default();
         }
     }
@@ -171,7 +174,7 @@ impl State {
             return Vec::new();
         };
         let secrets = app.secrets.values().filter_map(|secret| {
-            let changed_at = self.secret_for(app.id.as_str(), &secret.source)?.changed_at;
+            let changed_at = self.secret_for(app.id.as_str(), &secret.source)?.value_for(app).1;
             (changed_at > inputs.since).then_some(Unrestored::Secret(&secret.source, changed_at))
         });
         let unchecked = app.fetch.iter().enumerate().filter(|(_, artifact)| artifact.sha256.is_none());

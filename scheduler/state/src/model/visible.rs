@@ -277,6 +277,7 @@ impl Access {
             policies: filtered(visible.policies, &earlier.policies, &self.policies, concerns),
             quotas: filtered(visible.quotas, &earlier.quotas, &self.quotas, concerns),
             secrets: filtered(visible.secrets, &earlier.secrets, &self.secrets, has_secret),
+            protected: self.protected.iter().filter(|other| concerns(other)).cloned().collect(),
             audit: AuditLog::default(),
         }
     }

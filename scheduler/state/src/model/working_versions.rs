@@ -51,6 +51,10 @@ impl State {
     /// Returns the verdicts on the versions of an app that people see at `now`. The current one is judged as if a change replaced it
     /// now. A version that the next one has only scaled is as bad as that, but has not failed if none of its own tasks has.
     pub fn version_verdicts(&self, entry: &AppEntry, now: Timestamp) -> BTreeMap<Timestamp, VersionVerdict> {
+        // A run may fail for reasons of its own, months after its release.
+        if entry.app.schedule.is_some() {
+            return BTreeMap::new();
+        }
         let current = entry.app.version;
         let has_failed = |version: &Timestamp| {
             *version == current || entry.failures.iter().any(|failure| failure.version == *version)
@@ -200,6 +204,7 @@ impl State {
     pub(crate) fn is_stable_after_step(&self, entry: &AppEntry, deployment: &Deployment) -> bool {
         deployment.release(&entry.app.id).is_some()
             || entry.has_stable_config()
+            || entry.app.schedule.is_some()
             || entry.has_succeeded()
             || !entry.has_failed()
             || self.has_served(&entry.app, self.now)
@@ -213,7 +218,10 @@ impl State {
     /// that long.
     pub(crate) fn verdict_after_failure(&self, task: &Task, ended_at: Timestamp) -> Option<VersionVerdict> {
         let entry = self.app_of(&task.id).filter(|_| self.feature_level().since_0_3())?;
-        if task.is_outdated(&entry.app) || !matches!(self.phase(&entry.app.id), AppPhase::Maintained) {
+        if task.is_outdated(&entry.app)
+            || task.app.schedule.is_some()
+            || !matches!(self.phase(&entry.app.id), AppPhase::Maintained)
+        {
             return None;
         }
         if task.has_served(ended_at) {
@@ -282,12 +290,24 @@ impl State {
     pub fn is_proven(&self, entry: &AppEntry, now: Timestamp) -> bool {
         let wanted =
             || entry.app.instances.saturating_sub(self.agents_without_room(entry).unwrap_or(0)).max(1);
-        let running = || wanted().saturating_sub(entry.finished().succeeded);
+        let running = || wanted().saturating_sub(self.finished_or_kept(entry).succeeded);
         entry.app.instances == 0
+            || entry.app.schedule.is_some()
             || entry.has_succeeded()
             || !entry.awaits_completion()
                 && self.have_served(entry, running(), 0, now)
                 && !entry.may_fail_again(now)
+    }
+
+    /// Returns the finished instances of an app, with those that have completed and kept their containers.
+    pub fn finished_or_kept(&self, entry: &AppEntry) -> super::task_inputs::FinishedCounts {
+        let mut counts = entry.finished();
+        if entry.app.keep_exited {
+            let current = self.tasks_of(&entry.app.id).filter(|task| !task.is_outdated(&entry.app));
+            let kept = current.filter(|task| task.restarts().is_some_and(|it| it.has_completed()));
+            counts.succeeded += kept.count() as u32;
+        }
+        counts
     }
 
     /// Whether the current version of an app works again at `now`, although its tasks have failed again and again: as many as wanted
@@ -359,7 +379,7 @@ impl AppEntry {
     /// Returns the bad versions. The current one is judged as if it was replaced at `now`.
     pub(crate) fn bad_versions(&self, now: Timestamp) -> BTreeSet<Timestamp> {
         // Earlier definitions take time to read.
-        if self.failures.is_empty() {
+        if self.failures.is_empty() || self.app.schedule.is_some() {
             return BTreeSet::new();
         }
         let (mut bad, mut next) = (BTreeSet::new(), None::<&Arc<App>>);

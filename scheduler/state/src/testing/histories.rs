@@ -258,6 +258,7 @@ impl TestState {
         };
         let deploy = Deploy { force, ..self.change(if has_apps { put } else { Vec::new() }) };
         GroupCommand::Deploy(Box::new(GroupDeploy {
+            parts: Default::default(),
             deploy,
             request,
             address: group,

@@ -16,7 +16,14 @@ fn group(path: &str) -> GroupId {
 
 fn requester(path: &str) -> Requester {
     let request = "PUT /v2/apps".to_owned();
-    Requester { name: "ann".into(), group: group(path), address: None, request, wipes: false }
+    Requester {
+        name: "ann".into(),
+        group: group(path),
+        address: None,
+        request,
+        wipes: false,
+        overrides_protection: false,
+    }
 }
 
 fn token(role: AccessRole, path: &str, expires_at: u64) -> AccessTokenRecord {
@@ -50,7 +57,14 @@ impl TestState {
         let deploy = self.change(vec![app(put, json!({}))]);
         let groups = vec![GroupDefinition::of(group(defined))];
         let request = GroupRequest::Apply { name: "production".to_owned(), prune: true, groups };
-        let change = GroupDeploy { deploy, request, address: GroupId::root(), if_match: None, release: None };
+        let change = GroupDeploy {
+            parts: Default::default(),
+            deploy,
+            request,
+            address: GroupId::root(),
+            if_match: None,
+            release: None,
+        };
         Command::Group(GroupCommand::Deploy(Box::new(change)))
     }
 

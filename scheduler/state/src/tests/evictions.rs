@@ -282,6 +282,7 @@ fn masters_of_0_3_are_not_sent_priorities_quotas_or_evictions() {
         address: None,
         request: String::new(),
         wipes: false,
+        overrides_protection: false,
     };
     for command in [
         Command::Deploy(test.change(vec![app("/web", json!({"priority": -1}))])),

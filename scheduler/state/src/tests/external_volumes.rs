@@ -88,7 +88,14 @@ fn a_group_does_not_return_to_a_volume_that_another_app_has_got() {
     test.settle(vec![using("/y", "data", false)]);
     let (deploy, group) = (test.change(vec![]), GroupId::parse("/g").unwrap());
     let request = GroupRequest::RollBack { group: group.clone(), version };
-    let change = GroupDeploy { deploy, request, address: group, if_match: None, release: None };
+    let change = GroupDeploy {
+        parts: Default::default(),
+        deploy,
+        request,
+        address: group,
+        if_match: None,
+        release: None,
+    };
     let outcome = test.run(Command::Group(GroupCommand::Deploy(Box::new(change))));
     assert_eq!(errors(outcome), [conflict("data", "/g/x", "/y")]);
 }

@@ -291,7 +291,14 @@ fn the_end_of_unconfirmed_tasks_is_of_format_15() {
     let kill = Command::KillTasks { tasks: Vec::new(), wipe: false, reason: KillReason::Unconfirmed };
     assert_eq!(kill.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read it");
     let group = base::ids::GroupId::root();
-    let by = Requester { name: "ann".into(), group, address: None, request: String::new(), wipes: false };
+    let by = Requester {
+        name: "ann".into(),
+        group,
+        address: None,
+        request: String::new(),
+        wipes: false,
+        overrides_protection: false,
+    };
     let requested = Command::FromClient(Box::new(ClientCommand { by, command: kill.clone() }));
     assert_eq!(requested.feature_level(), FeatureLevel::LEVEL_15, "nor if a client has asked for it");
     let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands: vec![kill] };
@@ -326,6 +333,7 @@ fn tasks_that_end_without_a_leader_are_of_format_15() {
     let job = crate::testing::fixture::job("nightly", json!({}), json!({ "restart": restart }));
     let address = base::ids::GroupId::root();
     let of_group = GroupDeploy {
+        parts: Default::default(),
         deploy: deploy.clone(),
         request: GroupRequest::Apps,
         address,

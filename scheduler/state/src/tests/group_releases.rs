@@ -19,6 +19,7 @@ fn release(test: &mut TestState, app: App, lifetime: Option<Lifetime>) -> Outcom
     let note =
         ReleaseNote { user: "ann".into(), commit: "1a2b".into(), is_dirty: true, message: "Fix".into() };
     let change = GroupDeploy {
+        parts: Default::default(),
         deploy: Deploy { force: true, ..test.change(vec![app]) },
         request: GroupRequest::Apps,
         address: GroupId::root(),

@@ -29,7 +29,14 @@ fn small(path: &str) -> App {
 impl TestState {
     fn request(&mut self, put: Vec<App>, request: GroupRequest) -> Outcome {
         let (deploy, address) = (self.change(put), group("/at/this"));
-        let change = GroupDeploy { deploy, request, address, if_match: None, release: None };
+        let change = GroupDeploy {
+            parts: Default::default(),
+            deploy,
+            request,
+            address,
+            if_match: None,
+            release: None,
+        };
         self.run(Command::Group(GroupCommand::Deploy(Box::new(change))))
     }
 
@@ -209,6 +216,7 @@ fn a_token_reverts_no_change_of_other_groups() {
             address: None,
             request: String::new(),
             wipes: false,
+            overrides_protection: false,
         };
         let command = Command::RevertDeployment { id: running, deployment: deployment(50) };
         let outcome = test.run(Command::FromClient(Box::new(ClientCommand { by, command })));
@@ -249,8 +257,14 @@ fn a_change_of_another_version_than_the_expected_one_is_refused() {
     for (path, is_accepted) in [("/g", false), ("/g/x", true)] {
         let deploy = Deploy { remove: vec![id("/g/x")], ..test.change(vec![]) };
         let if_match = version.map(|version| (path.to_owned(), version));
-        let change =
-            GroupDeploy { deploy, request: GroupRequest::Apps, address: group("/"), if_match, release: None };
+        let change = GroupDeploy {
+            parts: Default::default(),
+            deploy,
+            request: GroupRequest::Apps,
+            address: group("/"),
+            if_match,
+            release: None,
+        };
         let outcome = test.run(Command::Group(GroupCommand::Deploy(Box::new(change))));
         assert_eq!(matches!(outcome, Outcome::Deployed { .. }), is_accepted, "{path}: {outcome:?}");
     }
@@ -329,8 +343,14 @@ fn groups_are_of_format_15() {
     ];
     let changes = requests.map(|request| {
         let if_match = Some(("/g".to_owned(), version));
-        let change =
-            GroupDeploy { deploy: deploy.clone(), request, address: group("/g"), if_match, release: None };
+        let change = GroupDeploy {
+            parts: Default::default(),
+            deploy: deploy.clone(),
+            request,
+            address: group("/g"),
+            if_match,
+            release: None,
+        };
         Command::Group(GroupCommand::Deploy(Box::new(change)))
     });
     let enforce = Command::Group(GroupCommand::EnforceRole { group: group("/g"), enforce_role: true });
@@ -371,7 +391,7 @@ proptest! {
         apply_history(&mut test, &after, TestState::command)?;
         let (deploy, root) = (Deploy { force: true, ..test.change(vec![]) }, group("/"));
         let request = GroupRequest::RollBack { group: root.clone(), version };
-        let change = GroupDeploy { deploy, request, address: root, if_match: None, release: None };
+        let change = GroupDeploy { parts: Default::default(), deploy, request, address: root, if_match: None, release: None };
         let outcome = test.run(Command::Group(GroupCommand::Deploy(Box::new(change))));
         prop_assert!(matches!(outcome, Outcome::Deployed { .. }), "{outcome:?}");
         prop_assert_eq!(visible(&test.state), expected);

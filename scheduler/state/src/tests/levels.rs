@@ -72,6 +72,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         test.deploy(vec![pod("/saving", json!({"sidecars": [{"name": "upload", "image": {"id": "up"}}]}))]);
     }
     if level.since_0_6() {
+        super::whole_releases::use_whole_releases(&mut test);
         super::backups::use_shrinking_and_exclusion(&mut test);
         super::mirrors::use_lasting_protection(&mut test);
     }

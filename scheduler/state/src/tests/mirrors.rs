@@ -98,6 +98,7 @@ pub(super) fn use_lasting_protection(test: &mut TestState) {
         for (app, request) in [(&asking, GroupRequest::Apps), (&plain, request)] {
             let deploy = Deploy { force: true, ..test.change(vec![app.clone()]) };
             let change = GroupDeploy {
+                parts: Default::default(),
                 deploy,
                 request,
                 address: base::ids::GroupId::root(),

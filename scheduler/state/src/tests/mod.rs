@@ -42,6 +42,7 @@ mod time_repair;
 mod trust;
 mod volume_transfers;
 mod volumes;
+mod whole_releases;
 
 use std::sync::Arc;
 

@@ -29,7 +29,14 @@ fn with_agent() -> TestState {
 
 fn change_group(test: &mut TestState, request: GroupRequest) {
     let deploy = Deploy { force: true, ..test.change(Vec::new()) };
-    let change = GroupDeploy { deploy, request, address: GroupId::root(), if_match: None, release: None };
+    let change = GroupDeploy {
+        parts: Default::default(),
+        deploy,
+        request,
+        address: GroupId::root(),
+        if_match: None,
+        release: None,
+    };
     let outcome = test.run(Command::Group(GroupCommand::Deploy(change.into())));
     assert!(matches!(outcome, Outcome::Deployed { .. }), "{outcome:?}");
     test.complete_all();

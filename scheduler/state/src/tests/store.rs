@@ -232,6 +232,7 @@ fn a_group_neither_uses_nor_sees_nor_changes_the_trees_of_another() {
         address: None,
         request: String::new(),
         wipes: false,
+        overrides_protection: false,
     };
     for command in
         [tag_image(&lab), StoreCommand::RemoveImage { tag: tag(&shop) }, StoreCommand::Doubt { key: lab }]

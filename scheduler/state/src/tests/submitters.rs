@@ -18,6 +18,7 @@ fn run_as(test: &mut TestState, name: &str, command: JobCommand) -> Submitter {
         address: None,
         request: String::new(),
         wipes: false,
+        overrides_protection: false,
     };
     match test.run(Command::Job(command).requested_by(by)) {
         Outcome::RunStarted { id } => test.state.runs[&id].info.submitter.clone(),

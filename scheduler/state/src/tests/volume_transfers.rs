@@ -133,6 +133,7 @@ pub(super) fn remove_with_data(test: &mut TestState, path: &str) -> Outcome {
         address: None,
         request: String::new(),
         wipes: true,
+        overrides_protection: false,
     };
     let removal = Deploy { remove: vec![id(path)], force: true, ..test.change(vec![]) };
     test.run(Command::Deploy(removal).requested_by(by))

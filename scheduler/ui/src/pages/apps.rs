@@ -48,6 +48,8 @@ pub(super) enum AppHealth {
     /// A deployment changes it.
     Changing,
     Running,
+    /// It waits for the next time of its schedule, or runs for the last one.
+    Scheduled,
     /// All its instances have exited with 0, and are not to start again.
     Completed,
     /// It should have no tasks.
@@ -55,7 +57,7 @@ pub(super) enum AppHealth {
 }
 
 impl AppHealth {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Down,
         Self::Unknown,
         Self::Degraded,
@@ -64,6 +66,7 @@ impl AppHealth {
         Self::ChangeFailed,
         Self::Changing,
         Self::Running,
+        Self::Scheduled,
         Self::Completed,
         Self::Suspended,
     ];
@@ -79,6 +82,7 @@ impl AppHealth {
             Self::ChangeFailed => "change failed",
             Self::Changing => "changing",
             Self::Running => "running",
+            Self::Scheduled => "scheduled",
             Self::Completed => "completed",
             Self::Suspended => "suspended",
         }
@@ -98,7 +102,7 @@ impl AppHealth {
             Self::Unknown | Self::Degraded | Self::Draining | Self::Failing | Self::ChangeFailed => "orange",
             Self::Changing => "blue",
             Self::Running => "green",
-            Self::Completed | Self::Suspended => "grey",
+            Self::Scheduled | Self::Completed | Self::Suspended => "grey",
         };
         badge(colour, self.label())
     }
@@ -115,7 +119,8 @@ pub(super) struct AppSummary<'s> {
 
 /// Returns how many tasks of an app should serve. Instances that have succeeded for good need none.
 fn wanted(entry: &AppEntry) -> usize {
-    entry.app.instances.saturating_sub(entry.finished().succeeded) as usize
+    let instances = if entry.app.schedule.is_some() { 0 } else { entry.app.instances };
+    instances.saturating_sub(entry.finished().succeeded) as usize
 }
 
 impl<'s> AppSummary<'s> {
@@ -143,6 +148,8 @@ impl<'s> AppSummary<'s> {
             }
             Some(deployment) if deployment.is_stopped() => AppHealth::ChangeFailed,
             Some(_) => AppHealth::Changing,
+            None if entry.runs().has_failed || entry.runs().has_skipped => AppHealth::Failing,
+            None if entry.next_run_of(&entry.app).is_some() => AppHealth::Scheduled,
             None if entry.has_succeeded() => AppHealth::Completed,
             None if wanted == 0 => AppHealth::Suspended,
             None if drain_wait(state, id, reports).is_some() => AppHealth::Draining,
@@ -161,6 +168,9 @@ impl<'s> AppSummary<'s> {
         let more = self.serving.saturating_sub(wanted);
         let more = if more > 0 { format!(", {more} extra") } else { String::new() };
         let text = match self.health {
+            _ if let Some(schedule) = &self.entry.app.schedule => {
+                format!("{} ({})", schedule.cron, schedule.timezone)
+            }
             AppHealth::Completed => format!("{} done", count(self.entry.app.instances as usize, "instance")),
             _ => format!("{}/{wanted} ready{more}", self.serving.min(wanted)),
         };

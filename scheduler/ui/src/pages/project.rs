@@ -11,7 +11,8 @@ use super::overview::{deployments, problem_list};
 use super::workloads::{Workload, project_name, services, workload_table};
 use super::{protection, releases};
 use crate::context::PageContext;
-use crate::parts::elements::list_page;
+use crate::parts::action::Action;
+use crate::parts::elements::{age, badge, list_page};
 use crate::parts::heading::{Masthead, tabs};
 use crate::parts::layout::Page;
 use crate::route::{group_url, project_url};
@@ -60,14 +61,41 @@ pub(super) fn heading(
     Masthead {
         crumb: html! { a href="/ui/apps" { "Apps" } },
         name: html! { (group.as_str().trim_start_matches('/')) },
-        state: html! { (summary.badge()) span.quiet { (summary.readiness()) } },
+        state: html! { (summary.badge()) span.quiet { (summary.readiness()) }
+            @if context.state.protected_group(group.as_str()).is_some() { " " (badge("blue", "protected")) }
+        },
         tools: html! {
             @if let Some(release) = context.state.previous_release(group, context.now) {
                 (releases::rollback(context, "Roll back", group, release))
             }
+            (guard_button(context, group))
             a.button href=(group_url(group.as_str())) { "Manage apps" }
         },
         below: tabs(all.map(|(name, url)| (name, url, name == shown))),
+    }
+}
+
+fn guard_button(context: &PageContext<'_>, group: &GroupId) -> Markup {
+    let what = "deleting its data, restarting a service with data, and removing a password or a mirror";
+    let (label, effect, method, option) = match context.state.access.protected.contains(group) {
+        true => ("Unprotect", format!("Allows {what} without --override-protection."), "DELETE", " --off"),
+        false => {
+            ("Protect", format!("Refuses {what}, unless a command has --override-protection."), "PUT", "")
+        }
+    };
+    let command = format!("clusterctl compose -p {} protect{option}", &group.as_str()[1..]);
+    Action::new(label, effect, method, format!("/v1/protection{group}"), command).render(context.principal)
+}
+
+/// Says whether the project has variables in the cluster. Pages never show their values.
+fn variables(context: &PageContext<'_>, group: &GroupId) -> Markup {
+    html! {
+        @if let Some(secret) = context.state.access.secrets.get(state::variables_secret(group).as_str()) {
+            p.quiet data-key="variables" {
+                "Its variables are in the cluster, and last changed " (age(secret.changed_at, context.now)) " ago: "
+                code { "clusterctl compose -p " (&group.as_str()[1..]) " env list" }
+            }
+        }
     }
 }
 
@@ -91,6 +119,7 @@ fn overview(context: &PageContext<'_>, group: &GroupId, mut apps: Vec<AppSummary
             h2 #services { "Services" }
             (workload_table(context, &format!("{group}/"), shown.items))
             (shown.links)
+            (variables(context, group))
         }
         (protection::section(context, group, &problems))
         (releases::of_group(context, group.as_str()))

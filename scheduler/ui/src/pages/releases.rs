@@ -48,6 +48,7 @@ fn row(
         html! {
             "#" (release.number)
             @if info.current { " " (badge("green", "current")) }
+            @if info.rolled_back { " " (badge("grey", "rolled back")) }
             @if info.failed { " " (badge("red", "failed")) }
         },
         html! { span.quiet { (age(info.version, context.now)) " ago" } },
@@ -82,7 +83,8 @@ pub(super) fn rollback(
     let removal =
         if removed.is_empty() { String::new() } else { format!(", and removes {}", listed(removed.iter())) };
     let effect = format!(
-        "Redeploys release {number}{removal}. Volumes, writable folders and secrets are neither rolled back nor deleted."
+        "Redeploys release {number} with its images, secrets and jobs{removal}. No data is rolled back or deleted, and routes keep \
+         their passwords."
     );
     let url = format!("/v1/releases{group}?to={number}&force=true");
     Action::new(label, effect, "POST", url, format!("clusterctl rollback {group} {number}"))

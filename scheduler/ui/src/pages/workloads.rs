@@ -18,15 +18,12 @@ use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{ROWS_MAX, TableRow, age, count, table};
 use crate::route::{app_url, project_url};
 
-/// `compose up` gives this label to every service.
-const PROJECT_LABEL: &str = "com.docker.compose.project";
-
 /// Returns the name of the Compose project that a group holds. Projects are always top-level groups.
 pub(super) fn project_name<'s>(state: &'s State, group: &str) -> Option<&'s str> {
     if group == "/" || group.rfind('/') != Some(0) {
         return None;
     }
-    state.apps_in(group).find_map(|entry| entry.app.labels.get(PROJECT_LABEL)).map(String::as_str)
+    state.apps_in(group).find_map(|entry| entry.app.labels.get(state::PROJECT_LABEL)).map(String::as_str)
 }
 
 pub(super) fn is_project(state: &State, group: &str) -> bool {
@@ -92,7 +89,9 @@ impl<'s> Workload<'s> {
         };
         let state = html! {
             (summary.badge())
-            @if summary.health <= AppHealth::Running { " " span.quiet { (summary.readiness()) } }
+            @if let Some(next) = self.apps[0].entry.next_run_of(&self.apps[0].entry.app).filter(|_| !self.is_project) {
+                " " span.quiet { "next run " (crate::parts::elements::until(next, context.now)) }
+            } @else if summary.health <= AppHealth::Running { " " span.quiet { (summary.readiness()) } }
         };
         let cells = vec![name, state, self.url(routes), self.traffic(context), self.release(context)];
         TableRow { key: self.path.to_owned(), cells }

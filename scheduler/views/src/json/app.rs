@@ -51,13 +51,25 @@ pub fn app_info<'s>(
         info.agents_without_room = state.agents_without_room(entry);
         info.serves = state.other_serving_definition(entry).map(serving);
         info.proven = Some(state.is_proven(entry, now));
-        let finished = Some(entry.finished()).filter(|counts| counts.total() > 0);
+        let finished = Some(state.finished_or_kept(entry)).filter(|counts| counts.total() > 0);
         info.finished =
             finished.map(|it| api::FinishedInstances { succeeded: it.succeeded, failed: it.failed });
+        info.scheduled_runs = scheduled_runs(entry);
         info.restarts = Some(entry.restarts_after_failures());
         info.last_failure = entry.failures_of_tasks().next().map(|failure| failure_info(failure));
     }
     info
+}
+
+/// Returns how the runs of an app stand, if it has a schedule.
+pub fn scheduled_runs(entry: &AppEntry) -> Option<api::ScheduledRunsInfo> {
+    let runs = entry.app.schedule.as_ref().map(|_| entry.runs())?;
+    Some(api::ScheduledRunsInfo {
+        next_at: entry.next_run_of(&entry.app),
+        due_since: runs.due_since,
+        ended_at: runs.ended_at,
+        failed: runs.has_failed,
+    })
 }
 
 /// Returns the response to `POST /v2/apps`: the definition as it was accepted (without service ports, which are assigned

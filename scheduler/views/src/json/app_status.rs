@@ -85,7 +85,7 @@ pub fn app_status(
     warnings.extend(shared.into_iter().take(WARNINGS_MAX));
     let waits = app_waits(state, entry, &measured.queue_reports, now).into_iter();
     let waits = waits.map(|wait| wait.with_agent(state, &measured.conditions, now)).collect();
-    let finished = Some(entry.finished()).filter(|counts| counts.total() > 0);
+    let finished = Some(state.finished_or_kept(entry)).filter(|counts| counts.total() > 0);
     AppStatus {
         app: app.id.to_string(),
         version: app.version,
@@ -93,6 +93,7 @@ pub fn app_status(
         tasks_running: running,
         tasks_silent: Some(silent).filter(|count| *count > 0),
         finished: finished.map(|it| api::FinishedInstances { succeeded: it.succeeded, failed: it.failed }),
+        scheduled_runs: super::app::scheduled_runs(entry),
         tasks_healthy: (!app.health_checks.is_empty()).then_some(healthy),
         down_since: state.down_since(entry, now),
         address_notes: [network_notes(whole, app), notes.unwrap_or_default()].concat(),

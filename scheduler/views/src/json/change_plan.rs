@@ -37,6 +37,7 @@ pub struct TriedChange {
     pub plan: ChangePlan,
     /// The state after the change.
     pub after: State,
+    before: State,
     groups: Vec<GroupPlan>,
     deployment: Option<Arc<Deployment>>,
 }
@@ -119,13 +120,25 @@ impl TriedChange {
         let steps = running.map_or(0, |running| running.steps.len());
         let groups = deployment.iter().flat_map(|deployment| &*deployment.groups);
         let groups = groups.filter_map(|(id, before)| group_plan(id, before.as_deref(), &after)).collect();
-        Ok(Self { plan: ChangePlan { apps, removed, steps }, after, groups, deployment })
+        Ok(Self {
+            plan: ChangePlan { apps, removed, steps },
+            after,
+            before: state.clone(),
+            groups,
+            deployment,
+        })
     }
 
     /// Returns the definitions that would be new or changed.
     pub fn changed_definitions(&self) -> Vec<Arc<App>> {
         let changed = self.plan.apps.iter().filter(|plan| plan.created || !plan.changes.is_empty());
         changed.filter_map(|plan| Some(entry_of(&self.after, plan)?.app.clone())).collect()
+    }
+
+    /// Returns the plan of a release or a rollback.
+    pub fn into_release_plan(self) -> api::ReleasePlan {
+        let effects = super::releases::effects(&self.before, &self.after, &self.plan);
+        api::ReleasePlan { plan: self.plan, groups: self.groups, release: None, effects }
     }
 
     /// Returns Marathon's response to a dry run, with the plan if fields are asked for that Marathon does not have.

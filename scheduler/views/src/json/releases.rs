@@ -1,9 +1,13 @@
-//! The releases of a group, and when it expires.
+//! The releases of a group, what one would change, and when the group expires.
 
-use api::{ExpiryInfo, GroupReleaseInfo, ReleaseList, ReleaseOrigin};
+use std::collections::BTreeSet;
+
+use api::{ChangePlan, ExpiryInfo, GroupReleaseInfo, ReleaseEffects, ReleaseList, ReleaseOrigin};
 use base::ids::GroupId;
 use base::time::Timestamp;
+use imbl::ordmap::DiffItem;
 use spec::app::App;
+use spec::app::routing::AppRouting;
 use state::{GroupRelease, State};
 
 /// Returns the release that has made this version of an app, if one has.
@@ -44,11 +48,56 @@ pub fn release_list(state: &State, group: &GroupId, now: Timestamp) -> ReleaseLi
             removed: removed.filter(|app| !release.has_app(&app.id)).map(|app| app.id.to_string()).collect(),
             current: current == Some(position),
             failed: state.is_failed_release(release, now),
+            rolled_back: state.is_rolled_back(group, release),
         }
     });
     let expiries =
         state.expiries.iter().filter(|(id, _)| id.contains(group.as_str()) || group.contains(id.as_str()));
     let expiries =
         expiries.map(|(id, expiry)| ExpiryInfo { group: id.to_string(), expires_at: expiry.ends_at() });
-    ReleaseList { group: group.to_string(), releases: releases.collect(), expiries: expiries.collect() }
+    ReleaseList {
+        group: group.to_string(),
+        releases: releases.collect(),
+        expiries: expiries.collect(),
+        protected: state.protected_group(group.as_str()).map(ToString::to_string),
+        takes_releases: state.feature_level().since_0_6(),
+    }
+}
+
+/// Compares the states before and after a change of these apps.
+pub(super) fn effects(before: &State, after: &State, plan: &ChangePlan) -> ReleaseEffects {
+    let mut effects = ReleaseEffects::default();
+    for difference in before.access.secrets.diff(&after.access.secrets) {
+        match difference {
+            DiffItem::Add(name, _) => effects.created_secrets.push(name.to_string()),
+            DiffItem::Update { new: (name, _), .. } => effects.changed_secrets.push(name.to_string()),
+            DiffItem::Remove(..) => {}
+        }
+    }
+    for difference in before.store.images.diff(&after.store.images) {
+        if let DiffItem::Update { old: (tag, old), new: (_, new) } = difference {
+            effects.changed_images.extend((old.tree != new.tree).then(|| tag.name.clone()));
+        }
+    }
+    for difference in before.jobs.diff(&after.jobs) {
+        match difference {
+            DiffItem::Remove(id, _) => effects.removed_jobs.push(id.to_string()),
+            DiffItem::Add(id, _) | DiffItem::Update { new: (id, _), .. } => {
+                effects.changed_jobs.push(id.to_string())
+            }
+        }
+    }
+    let ids = || plan.apps.iter().map(|it| &it.app).chain(plan.removed.iter().map(|it| &it.app));
+    let [old, new] = [before, after].map(|state| {
+        let routes = ids()
+            .filter_map(|id| state.app_by_path(id))
+            .flat_map(|it| AppRouting::read(&it.app, true).routes);
+        BTreeSet::from_iter(routes.map(|route| route.address.to_string()))
+    });
+    effects.added_routes = new.difference(&old).cloned().collect();
+    effects.removed_routes = old.difference(&new).cloned().collect();
+    let has_data = |id: &str| before.app_by_path(id).is_some_and(|entry| entry.app.serves_data());
+    let restarted = plan.apps.iter().filter(|it| it.replaced > 0 && has_data(&it.app));
+    effects.restarted_with_data = restarted.map(|it| it.app.clone()).collect();
+    effects
 }

@@ -29,7 +29,7 @@ pub fn volume_list(state: &State, measured: &BTreeMap<String, VolumeMeasurement>
     let volumes = state.volumes.iter().map(|(key, claim)| {
         volume_info(state, claim, measured.get(&key.to_string()).copied().unwrap_or_default())
     });
-    VolumeList { volumes: volumes.collect() }
+    VolumeList { granted: Vec::new(), volumes: volumes.collect() }
 }
 
 /// Describes the volumes of one instance, or a shared volume.

@@ -100,6 +100,18 @@ fn wait_for_turn() -> MutexGuard<'static, ()> {
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Returns conda-forge's build of a program, which has the name of its package. The first call downloads it, so that must come before a
+/// test enters its namespaces.
+pub fn from_conda(name: &str) -> anyhow::Result<std::path::PathBuf> {
+    let folder = crate::cargo::root().join("target").join(name);
+    let program = folder.join("bin").join(name);
+    if !program.exists() {
+        let args = ["create", "--yes", "--quiet", "--channel", "conda-forge", name, "--prefix"];
+        download(|| run_command(Command::new("micromamba").args(args).arg(&folder)))?;
+    }
+    Ok(program)
+}
+
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;

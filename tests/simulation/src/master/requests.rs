@@ -121,7 +121,14 @@ fn requested(state: &State, request: &SimRequest, command: Command) -> Command {
         _ => "/".to_owned(),
     };
     let (group, name) = (GroupId::parse(&group).expect("a path"), format!("c{}", request.client).into());
-    let by = Requester { name, group, address: None, request: String::new(), wipes: false };
+    let by = Requester {
+        name,
+        group,
+        address: None,
+        request: String::new(),
+        wipes: false,
+        overrides_protection: false,
+    };
     Command::FromClient(Box::new(ClientCommand { by, command }))
 }
 
@@ -144,6 +151,7 @@ fn command_for(state: &State, request: &SimRequest, id: DeploymentId) -> Option<
             deploy.restart.push(app.clone());
             let address = GroupId::of_app(app);
             let change = GroupDeploy {
+                parts: Default::default(),
                 deploy,
                 request: GroupRequest::KeepImages,
                 address,
@@ -256,7 +264,7 @@ fn plan_group(state: &State, group: &GroupId, action: &GroupAction, mut deploy: 
     };
     // So that releases go through elections, snapshots and repairs of the time.
     let release = state.feature_level().since_0_5().then(state::ReleaseRequest::default);
-    let change = GroupDeploy { deploy, request, address, if_match: None, release };
+    let change = GroupDeploy { parts: Default::default(), deploy, request, address, if_match: None, release };
     Some(Command::Group(GroupCommand::Deploy(Box::new(change))))
 }
 

@@ -1,13 +1,14 @@
 //! What people do with a cluster that has data, as scripts that wait for each of their commands while the simulation goes on.
 //!
 //! First `experiments` put one fault each to a calm cluster, and expect it to cope in time. Then the nemesis begins, the `shop`
-//! meets its volumes with moves, drains, restores and wipes, and a random subset of `sites`, `releases`, `scaling` and `alerts` runs
+//! meets its volumes with moves, drains, restores and wipes, and a random subset of `sites`, `releases`, `project`, `scaling` and `alerts` runs
 //! beside it. `volume_leader` is the executor of the product's reconciler on the model disks, and `data` checks their content. `tables`
 //! sends the tables of routes and of the network.
 
 mod alerts;
 mod data;
 mod experiments;
+mod project;
 mod releases;
 mod scaling;
 mod shop;
@@ -95,6 +96,7 @@ impl World<'_> {
             Box::<releases::Releases>::default(),
             Box::<scaling::Scaling>::default(),
             Box::<alerts::Alerts>::default(),
+            Box::<project::Project>::default(),
         ];
         workloads.retain(|_| self.rng.u8(..3) > 0);
         workloads.push(Box::new(shop::Shop));

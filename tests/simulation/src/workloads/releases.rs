@@ -64,7 +64,14 @@ impl Releases {
         release: Option<ReleaseRequest>,
     ) -> Checked<bool> {
         let is_release = release.is_some();
-        let change = GroupDeploy { deploy, request, address: group(), if_match: None, release };
+        let change = GroupDeploy {
+            parts: Default::default(),
+            deploy,
+            request,
+            address: group(),
+            if_match: None,
+            release,
+        };
         let is_accepted = matches!(
             world.run(Command::Group(GroupCommand::Deploy(Box::new(change))))?,
             Outcome::Deployed { .. }
@@ -138,7 +145,7 @@ impl Releases {
             format!("the group is removed at {} s, and was to stay until {deadline:?}", self.seconds)
         })?;
         let is_left = state.has_group(GROUP)
-            || !state.access.secrets.is_empty()
+            || state.access.secrets.contains_key("preview/key")
             || state.group_releases.contains_key(GROUP);
         require(!is_left, "I49", || "something is left of a group that has expired".to_owned())
     }

@@ -111,7 +111,8 @@ impl Shop {
 impl World<'_> {
     fn change_shop(&mut self, deploy: Deploy, request: GroupRequest) -> Checked {
         let (address, release) = (GroupId::parse(GROUP).expect("a path"), Some(ReleaseRequest::default()));
-        let change = GroupDeploy { deploy, request, address, if_match: None, release };
+        let change =
+            GroupDeploy { parts: Default::default(), deploy, request, address, if_match: None, release };
         self.run(Command::Group(GroupCommand::Deploy(Box::new(change)))).map(drop)
     }
 

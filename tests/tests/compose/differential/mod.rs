@@ -207,7 +207,8 @@ fn check_changed_files(
     project: &StandInProject,
     facts: &Facts,
 ) -> anyhow::Result<()> {
-    for (_, path) in facts.iter().filter_map(|fact| fact.split_once(" writes the file ")) {
+    let written = facts.iter().filter_map(|fact| fact.split_once(" writes the file "));
+    for (_, path) in written.filter(|(_, path)| !project.kept_files.contains(*path)) {
         wait_for(&format!("a copy of {path}"), || {
             let has_file = |copy: &Value| {
                 text(&copy["writtenBy"]).starts_with(&project.name)

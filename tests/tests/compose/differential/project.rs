@@ -19,6 +19,8 @@ pub const IMAGE_PATHS: [&str; 2] = ["/image-volume", "/image-files"];
 pub const HOST_ROOT: &str = "/srv";
 /// The variable whose value every service has.
 pub const VARIABLE: &str = "STAND_IN_RELEASE";
+/// The profile of the service that a change adds.
+pub const ADDED: &str = "added";
 /// The first of the ports on which the services call each other.
 const FIRST_PORT: u16 = 17000;
 
@@ -29,6 +31,8 @@ pub struct StandInProject {
     pub config: Value,
     /// The paths that each service marks.
     pub paths: BTreeMap<String, Vec<String>>,
+    /// The targets of the single files that keep what is written to them.
+    pub kept_files: BTreeSet<String>,
     /// Every name of every service, with its port.
     pub addresses: BTreeSet<String>,
     /// The published TCP ports.
@@ -60,14 +64,20 @@ impl StandInProject {
             directory,
             config,
             paths: BTreeMap::new(),
+            kept_files: BTreeSet::new(),
             addresses: BTreeSet::new(),
             published: BTreeSet::new(),
         };
+        project.config["services"][ADDED] = json!({"restart": "always", "networks": {"default": null}});
+        if project.config["networks"]["default"].is_null() {
+            project.config["networks"]["default"] = json!({});
+        }
         let mut config = project.config.clone();
         for (port, (name, service)) in (FIRST_PORT..).zip(entries_mut(&mut config, "services")) {
             project.confine(name, service);
             project.replace_program(name, service, port);
         }
+        config["services"][ADDED]["profiles"] = json!([ADDED]);
         project.replace_outside_resources(&mut config)?;
         // Swarm's default, which Gantry applies to its files and Compose does not.
         let is_of_swarm = |(key, _): (&String, _)| {
@@ -88,7 +98,21 @@ impl StandInProject {
     /// Takes away what a service needs of particular machines.
     fn confine(&mut self, name: &str, service: &mut Value) {
         let paths = self.paths.entry(name.to_owned()).or_insert(IMAGE_PATHS.map(str::to_owned).into());
+        let can_keep = service["deploy"]["mode"] != "global" && service["deploy"]["placement"].is_null();
+        let is_root = service["user"].is_null();
         for mount in items_mut(service, "volumes") {
+            let local = self.directory.join(text(&mount["source"]));
+            if mount["type"] == "bind" && local.starts_with(&self.directory) && local.is_file() {
+                // As `up` advises once a task has written to it.
+                if mount["read_only"] != true {
+                    mount["x-persistent"] = can_keep.into();
+                    self.kept_files.extend(can_keep.then(|| text(&mount["target"])));
+                }
+                if is_root && local.extension().is_some_and(|ending| ending == "key" || ending == "pem") {
+                    std::os::unix::fs::chown(&local, Some(999), Some(999)).unwrap();
+                    fs::set_permissions(&local, std::os::unix::fs::PermissionsExt::from_mode(0o640)).unwrap();
+                }
+            }
             // Docker has a file there, and a missing source becomes a directory.
             if ["/etc/hostname", "/etc/hosts"].contains(&&*text(&mount["target"])) {
                 mount["target"] = format!("/host{}", text(&mount["target"])).into();
@@ -161,6 +185,15 @@ impl StandInProject {
             }
         }
         Ok(())
+    }
+
+    pub fn is_global(&self, service: &str) -> bool {
+        self.config["services"][service]["deploy"]["mode"] == "global"
+    }
+
+    pub fn reads_docker(&self, service: &str) -> bool {
+        items(&self.config["services"][service]["volumes"])
+            .any(|mount| text(&mount["source"]).ends_with("docker.sock"))
     }
 
     /// Returns the names of the `volumes` or `networks` that have to exist before `up`.

@@ -1,6 +1,7 @@
 //! Takes a project through the steps of the comparison, and observes it through Docker alone, whoever runs it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use harness::cargo::output_of;
 use harness::{programs_dir, stop, wait_for};
 use rustix::process::Signal;
 
-use super::project::{LABEL, StandInProject, VARIABLE, items, text};
+use super::project::{ADDED, LABEL, StandInProject, VARIABLE, items, text};
 use crate::compose::succeeding;
 
 /// Longer than the first backoff of either side, so that a container that restarts wrongly is seen.
@@ -68,7 +69,14 @@ impl Side<'_> {
             .iter()
             .filter(|_| args == self.up)
             .map(|(from, to)| format!("--move-port={from}:{to}"));
-        succeeding((self.compose)()?.args(args).args(moves).env(VARIABLE, release)).map(drop)
+        let profiles = if step == Step::Up { "" } else { ADDED };
+        succeeding(
+            (self.compose)()?
+                .args(args)
+                .args(moves)
+                .envs([(VARIABLE, release), ("COMPOSE_PROFILES", profiles)]),
+        )
+        .map(drop)
     }
 
     /// `docker kill` would count as a deliberate stop.
@@ -107,7 +115,25 @@ impl Side<'_> {
         let mut facts = Facts::new();
         let mut probes = Vec::new();
         for RunningContainer { machine, id, service } in &running {
-            let is_global = project.config["services"][service]["deploy"]["mode"] == "global";
+            let is_global = project.is_global(service);
+            let local = running
+                .iter()
+                .filter(|other| std::ptr::eq(other.machine, *machine) && !project.is_global(&other.service));
+            let seen = local.filter(|_| project.reads_docker(service) && !is_global);
+            facts.extend(seen.map(|other| format!("{service} finds {} in Docker", other.service)));
+            let pid = &docker_request(&machine.docker_socket(), "GET", &format!("/containers/{id}/json"))?["State"]
+                ["Pid"];
+            for path in project.paths.get(service).into_iter().flatten() {
+                let file = std::fs::metadata(format!("/proc/{pid}/root{path}"))
+                    .ok()
+                    .filter(|it| it.is_file() && it.uid() == 999);
+                // A read-only copy has no write permission.
+                facts.extend(
+                    file.map(|file| {
+                        format!("{service} has {path} of 999 with mode {:o}", file.mode() & 0o555)
+                    }),
+                );
+            }
             let count = running.iter().filter(|other| other.service == *service).count();
             facts.insert(match is_global && count == self.machines.len() {
                 true => format!("{service} runs on each machine"),
@@ -130,7 +156,7 @@ impl Side<'_> {
         }
         for (service, probe) in probes {
             let report = String::from_utf8(probe.wait_with_output()?.stdout)?;
-            let compared = report.lines().filter(|fact| is_compared(fact, service, step));
+            let compared = report.lines().filter(|fact| is_compared(project, fact, service, step));
             facts.extend(compared.map(|fact| format!("{service} {fact}")));
         }
         for port in &project.published {
@@ -144,13 +170,13 @@ impl Side<'_> {
     }
 }
 
-/// The marks of the current step depend on the order of the probes. A single mounted file is each task's own copy in a cluster, so its
+/// The marks of the current step depend on the order of the probes. A single file that no volume can keep is each task's own copy, so its
 /// changes last only as long as the task; the comparison checks that they are set aside after that.
-fn is_compared(fact: &str, service: &str, step: Step) -> bool {
+fn is_compared(project: &StandInProject, fact: &str, service: &str, step: Step) -> bool {
     let Some((mark, place)) = fact.strip_prefix("finds ").and_then(|rest| rest.split_once(" in the ")) else {
         return true;
     };
-    match place.starts_with("file ") {
+    match place.strip_prefix("file ").is_some_and(|file| !project.kept_files.contains(file)) {
         true => mark == "checkout" || step == Step::Crash && mark == format!("Up.{service}"),
         false => !mark.starts_with(&format!("{step:?}.")),
     }

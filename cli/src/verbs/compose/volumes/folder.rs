@@ -167,13 +167,13 @@ impl FolderUpdate {
 
     /// Returns why the folder cannot be sent.
     pub async fn obstacles(&self, project: &Project, only_plans: bool) -> Option<String> {
-        let KeptFolder { path, shown, .. } = &self.folder;
+        let KeptFolder { path, shown, only, .. } = &self.folder;
         let Merge { edits, conflicts } = &self.merge;
         if !conflicts.is_empty() {
-            let files = conflicts
-                .iter()
-                .take(CONFLICTS_SHOWN_MAX)
-                .map(|file| Path::new(shown).join(file).display().to_string());
+            let files = conflicts.iter().take(CONFLICTS_SHOWN_MAX).map(|file| {
+                only.as_ref()
+                    .map_or_else(|| Path::new(shown).join(file).display().to_string(), |_| shown.clone())
+            });
             let more = if conflicts.len() > CONFLICTS_SHOWN_MAX { " and more" } else { "" };
             return Some(format!(
                 "both this folder and the cluster have changed {}{more}. Choose with --keep-local PATH or --keep-cluster PATH, for a \
@@ -183,7 +183,11 @@ impl FolderUpdate {
         }
         let sends_data = self.is_first_copy()
             || edits.iter().any(|edit| self.local.file(&edit.path).git != GitStatus::Tracked);
-        let real = path.canonicalize().ok().filter(|_| sends_data && !only_plans)?;
+        let real = path
+            .join(only.as_deref().unwrap_or(Path::new(".")))
+            .canonicalize()
+            .ok()
+            .filter(|_| sends_data && !only_plans)?;
         let overlaps = |mount: &docker::ContainerMount| {
             let source = mount.source.canonicalize().unwrap_or_else(|_| mount.source.clone());
             // A container that has the whole home directory is a tool, and may be running this program.
@@ -253,7 +257,9 @@ impl FolderUpdate {
 /// Inner volumes are left out, and so are the placeholders of an empty folder, beside which databases refuse to start.
 fn is_sent(folder: &KeptFolder, path: &Path) -> bool {
     path.as_os_str().is_empty()
-        || folder.found == LocalPath::Directory && !folder.inner.iter().any(|inner| inner == path)
+        || folder.found == LocalPath::Directory
+            && folder.only.as_ref().is_none_or(|only| only == path)
+            && !folder.inner.iter().any(|inner| inner == path)
 }
 
 async fn sync(

@@ -14,7 +14,8 @@ use fs_tree::ConfinedDir;
 use super::folder::choice;
 use super::merge::Side;
 use crate::args::DataArgs;
-use crate::verbs::compose::deployed::{DeployedProject, service_of};
+use crate::host::shell::quote;
+use crate::verbs::compose::deployed::{DeployedProject, id_of, service_of};
 use crate::verbs::logs::log_tasks::LogTask;
 use crate::verbs::tasks::copy::unpack;
 
@@ -41,7 +42,7 @@ pub async fn unsaved(
                 Some((_, local)) if choice(args, local) == Some(Side::Local) => continue,
                 Some((name, local)) => (
                     *name,
-                    format!("{target}/."),
+                    if local.is_file() { target.to_owned() } else { format!("{target}/.") },
                     local.display().to_string(),
                     format!("`--keep-local {}` continues with the local files", local.display()),
                 ),
@@ -71,6 +72,42 @@ pub async fn unsaved(
     Ok(errors)
 }
 
+/// Fails if one of the `replaced` apps has written to its copy of a single file, since its next task would go on without that.
+pub async fn refuse_changed_files(
+    master: &MasterClient,
+    deployed: &DeployedProject,
+    translation: &Translation,
+    replaced: &[&str],
+    args: &DataArgs,
+) -> anyhow::Result<()> {
+    let mut errors = Vec::new();
+    for ((service, target), local) in &translation.storage.copied_files {
+        let before =
+            deployed.services.iter().find(|app| service_of(app) == service && replaced.contains(&id_of(app)));
+        let Some(before) = before.filter(|_| choice(args, local) != Some(Side::Local)) else { continue };
+        let copy = before["files"].as_array().into_iter().flatten().find(|copy| copy["target"] == *target);
+        let Some(upload) = copy.and_then(|copy| serde_json::from_value(copy["tree"].clone()).ok()) else {
+            continue;
+        };
+        let tasks = before["tasks"].as_array().into_iter().flatten();
+        for task in tasks
+            .filter(|task| task["state"] == "TASK_RUNNING" && task["agentSilentSeconds"].is_null())
+            .map(id_of)
+        {
+            let url = LogTask::new(task.to_owned(), None).files_path(target);
+            // A copy that cannot be read is still set aside, and must not keep a fix from being deployed.
+            if !is_saved(master, &url, &[upload], Some(local)).await.unwrap_or(true) {
+                let path = quote(&local.to_string_lossy());
+                errors.push(format!(
+                    "{service} has written to its copy of {path}. To keep that, run `clusterctl cp {task}:{target} {path}`, and give \
+                     the mount `x-persistent: true`. To discard it, add `--keep-local {path}`, or `x-persistent: false` for good"
+                ));
+            }
+        }
+    }
+    if errors.is_empty() { Ok(()) } else { Err(crate::verbs::compose::local::refusal(&errors, &[])) }
+}
+
 /// Whether a task's copy is one of the `uploads`, or the folder `local` has all of its files.
 async fn is_saved(
     master: &MasterClient,
@@ -85,8 +122,18 @@ async fn is_saved(
     let tree = blobs::scan(&copy, ScanMode::Plain)?.tree;
     let mut files = tree.entries().iter().filter(|entry| entry.kind != TreeEntryKind::Directory);
     let is_local = local.is_some_and(|local| {
+        if tree.is_file() {
+            return std::fs::read(&copy).ok() == std::fs::read(local).ok();
+        }
         files
             .all(|entry| Fingerprint::of(&copy, &entry.path).ok() == Fingerprint::of(local, &entry.path).ok())
     });
-    Ok(skipped.is_empty() && (uploads.contains(&tree.id()) || is_local))
+    // A copy may have been given modes that let any user write to it.
+    let is_upload = |mode: u32| {
+        let entries = tree.entries().iter().map(|entry| blobs::TreeEntry { mode, ..entry.clone() });
+        blobs::Tree::new(entries.collect()).is_ok_and(|tree| uploads.contains(&tree.id()))
+    };
+    let is_upload = uploads.contains(&tree.id())
+        || tree.is_file() && [0o600, 0o640, 0o644, 0o664, 0o755].into_iter().any(is_upload);
+    Ok(skipped.is_empty() && (is_upload || is_local))
 }

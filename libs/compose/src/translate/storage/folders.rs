@@ -19,6 +19,9 @@ const WRITTEN: &str = "dir.";
 /// The same for a folder that tasks only read, but that is missing or has volumes within it.
 const READ: &str = "view.";
 
+/// The same for a single file that tasks write to.
+pub(super) const FILE: &str = "file.";
+
 /// A local folder whose content is in a shared volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptFolder {
@@ -30,6 +33,8 @@ pub struct KeptFolder {
     pub shown: String,
     /// The relative paths in it that belong to other volumes.
     pub inner: Vec<PathBuf>,
+    /// Set if the volume has only this file of the folder. `shown` is then the file.
+    pub only: Option<PathBuf>,
 }
 
 /// Returns the name that a part of a folder's volume has as a volume of its own.
@@ -42,19 +47,13 @@ pub(super) fn persistence(project: &Project, setting: &Setting<'_>, source: &Mou
     let is_listed = |path: &String| *source == MountSource::Local(project.directory.join(path));
     match setting.value.is_array() {
         true => setting.texts().iter().any(is_listed).then_some(true),
-        false => setting.parsed("true, false or a list of directories"),
+        false => setting.parsed("true, false or a list of paths"),
     }
 }
 
 impl StoragePlan<'_> {
     /// Returns the folders that have or get a volume which tasks write to.
     pub(super) fn kept_folders(&self, drafts: &[AppDraft<'_>]) -> BTreeSet<PathBuf> {
-        let listed = self.root.get("x-persistent");
-        if listed.value.is_array()
-            && listed.texts().iter().any(|path| !self.is_folder(&self.project.directory.join(path)))
-        {
-            listed.reject("takes only directories: move the file into one, and mount that");
-        }
         let names = self.surroundings.volumes.iter().filter_map(|name| name.strip_prefix(WRITTEN));
         let existing: BTreeSet<PathBuf> =
             names.map(|name| self.path_named(name)).filter(|path| self.is_folder(path)).collect();
@@ -140,6 +139,12 @@ impl StoragePlan<'_> {
             return setting.reject(format!("mounts {shown}, which does not exist"));
         }
         let outer = path.ancestors().find(|outer| self.kept.contains(*outer));
+        if self.is_kept_file(path) && !needs_several_machines(draft) {
+            return match outer.filter(|_| !self.surroundings.volumes.contains(&self.file_volume(path))) {
+                Some(outer) => self.add_folder(draft, mount, outer, path, storage),
+                None => self.add_file(draft, mount, path, storage),
+            };
+        }
         let is_written = outer.is_some() || self.kept_within(path).next().is_some();
         if found == LocalPath::Absent && (!is_written || path.extension().is_some()) {
             setting.warn(format!("mounts a directory, since {shown} does not exist"));
@@ -154,7 +159,8 @@ impl StoragePlan<'_> {
                 ));
             }
             if matches!(found, LocalPath::File(_)) && !mount.is_read_only && mount.is_persistent.is_none() {
-                setting.warn(format!("gives each new task a fresh copy of {shown}. Mount its folder if the service writes to it, or add `:ro`"));
+                setting.warn(format!("gives each new task a fresh copy of {shown}. Add `x-persistent: true` if the service writes to it, or else `:ro`"));
+                storage.copied_files.insert((draft.name.clone(), mount.target.clone()), path.to_owned());
             }
             return match found {
                 LocalPath::Absent => draft.parameter("volume", &mount.target),
@@ -185,6 +191,49 @@ impl StoragePlan<'_> {
         }
     }
 
+    /// Whether a single file has or gets a volume. Most that are mounted without `:ro` are settings, which should tie no service to
+    /// a machine. But an empty one can only be meant for writing, and so can a database.
+    fn is_kept_file(&self, path: &Path) -> bool {
+        let mut mounts = self.local_mounts().filter(|(_, own)| *own == path).map(|(mount, _)| mount);
+        let exists = self.surroundings.volumes.contains(&self.file_volume(path));
+        let has_data = |bytes| {
+            let is_database =
+                path.extension().is_some_and(|it| ["db", "sqlite", "sqlite3"].iter().any(|end| it == *end));
+            bytes == 0 || is_database || path.ends_with("acme.json")
+        };
+        match (self.surroundings.local_path)(path) {
+            LocalPath::File(bytes) => mounts
+                .any(|mount| mount.is_persistent.unwrap_or(exists || !mount.is_read_only && has_data(bytes))),
+            LocalPath::Absent => exists,
+            _ => false,
+        }
+    }
+
+    fn file_volume(&self, path: &Path) -> String {
+        format!("{FILE}{}", of_path(&self.relative(path)))
+    }
+
+    fn add_file(
+        &self,
+        draft: &mut AppDraft<'_>,
+        mount: &ServiceMount<'_>,
+        path: &Path,
+        storage: &mut LocalStorage,
+    ) {
+        let (name, only) = (self.file_volume(path), path.file_name().map(PathBuf::from));
+        let is_absent = (self.surroundings.local_path)(path) == LocalPath::Absent;
+        let kept = KeptFolder {
+            path: path.parent().unwrap_or(path).to_owned(),
+            found: if is_absent { LocalPath::Absent } else { LocalPath::Directory },
+            shown: self.shown(path),
+            inner: Vec::new(),
+            only: only.clone(),
+        };
+        storage.folders.insert(name.clone(), kept);
+        let volume = SharedMount { name, sub_path: only, no_copy: true, ..SharedMount::default() };
+        self.add_volume(draft, mount, volume, |other| other.source == mount.source);
+    }
+
     /// Mounts `path`, which is in the volume of `folder`.
     fn add_folder(
         &self,
@@ -201,6 +250,7 @@ impl StoragePlan<'_> {
             found: (self.surroundings.local_path)(folder),
             shown: self.shown(folder),
             inner: self.kept_within(folder).map(Path::to_owned).collect(),
+            only: None,
         };
         if let Some(other) = storage.folders.insert(name.clone(), kept).filter(|other| other.path != folder) {
             mount.setting.reject(format!("would be the same volume as {}: rename one of them", other.shown));

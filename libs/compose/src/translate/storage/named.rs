@@ -120,5 +120,5 @@ pub fn is_deleted_by_down(project: Option<&Project>, name: &str) -> bool {
         (is_anchor || matching.peek().is_some()) && matching.all(|(_, volume)| volume["external"] != true)
     };
     has_prefix(&["anonymous.", "view."])
-        || !has_prefix(&["dir.", "host.", EXTERNAL]) && project.is_none_or(is_own)
+        || !has_prefix(&["dir.", super::folders::FILE, "host.", EXTERNAL]) && project.is_none_or(is_own)
 }

@@ -52,3 +52,17 @@ pub enum DependencyCondition {
     Started,
     Ready,
 }
+
+/// When the task of an app runs, if not all the time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppSchedule {
+    pub cron: crate::primitives::cron::Cron,
+    pub timezone: String,
+}
+
+impl AppSchedule {
+    /// Returns the first planned time after `after`.
+    pub fn next_run(&self, after: base::time::Timestamp) -> Option<base::time::Timestamp> {
+        self.cron.next_run(after, &crate::primitives::cron::time_zone(&self.timezone)?)
+    }
+}

@@ -34,3 +34,17 @@ impl SharedVolume {
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
     }
 }
+
+impl crate::app::App {
+    /// Whether it is a service that writes to volumes, such as a database. Commands that run and end are none.
+    pub fn serves_data(&self) -> bool {
+        let writes = self.has_persistent_volumes()
+            || self
+                .container
+                .iter()
+                .flat_map(|it| &it.volumes)
+                .any(|it| matches!(it, super::Volume::External { .. }))
+            || self.shared_volumes.iter().any(|mount| !mount.read_only);
+        writes && !self.run_to_completion && !self.start_on_attach && self.schedule.is_none()
+    }
+}

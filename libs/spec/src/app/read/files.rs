@@ -43,6 +43,13 @@ pub(in crate::app) fn shared_volume(node: JsonNode<'_>) -> Option<SharedVolume> 
     Some(SharedVolume { name: name?, per_instance, target: target?, read_only, sub_path, no_copy, tree })
 }
 
+pub(in crate::app) fn owner(node: JsonNode<'_>) -> Option<String> {
+    let text = node.clone().text()?;
+    let is_valid =
+        text.split_once(':').is_some_and(|(uid, gid)| [uid, gid].iter().all(|id| id.parse::<u32>().is_ok()));
+    if is_valid { Some(text) } else { node.error("must be two numbers, such as 999:999") }
+}
+
 fn tree(node: JsonNode<'_>) -> Option<TreeId> {
     let id = node.clone().text()?.parse().ok();
     id.or_else(|| node.error("must be the id of an upload: 64 hexadecimal digits"))

@@ -1,13 +1,14 @@
-//! Parses `autoscale`, `restart`, `mirror` and `failover`.
+//! Parses `autoscale`, `restart`, `schedule`, `mirror` and `failover`.
 
 use base::limits::{MIRROR_PAUSE_MILLIS_MAX, MIRROR_SECONDS_MAX, STOP_AFTER_SECONDS_MAX};
 
 use super::grammar::count;
 use super::json::JsonNode;
 use crate::app::model::{
-    AppRestart, Autoscale, DependencyCondition, FailoverPolicy, MirrorPolicy, RestartPolicy,
+    AppRestart, AppSchedule, Autoscale, DependencyCondition, FailoverPolicy, MirrorPolicy, RestartPolicy,
     UnreachableStrategy,
 };
+use crate::primitives::cron::{Cron, time_zone};
 
 const POLICIES: &[(&str, RestartPolicy)] =
     &[("NEVER", RestartPolicy::Never), ("ON_FAILURE", RestartPolicy::OnFailure)];
@@ -42,6 +43,24 @@ pub(in crate::app) fn failover(node: JsonNode<'_>) -> Option<FailoverPolicy> {
         lease_seconds: lease.unwrap_or(usual.lease_seconds),
         max_age_seconds: age.unwrap_or(usual.max_age_seconds),
     })
+}
+
+pub(in crate::app) fn schedule(node: JsonNode<'_>) -> Option<Box<AppSchedule>> {
+    // Marathon ignores the text that was left over from a job of Chronos.
+    if !node.value().is_object() {
+        node.unknown();
+        return None;
+    }
+    let object = node.object()?;
+    let cron = object.required("cron", |node| match node.value().as_str().map(str::parse::<Cron>) {
+        Some(parsed) => parsed.map_or_else(|error| node.error(&error.to_string()), Some),
+        None => node.error("error.expected.jsstring"),
+    });
+    let timezone = object.optional("timezone", |node| {
+        let zone = node.clone().text()?;
+        time_zone(&zone).map(|_| zone).or_else(|| node.error("must be a time zone, such as Europe/Berlin"))
+    });
+    Some(Box::new(AppSchedule { cron: cron?, timezone: timezone.unwrap_or_else(|| "UTC".to_owned()) }))
 }
 
 pub(in crate::app) fn condition(node: JsonNode<'_>) -> Option<DependencyCondition> {

@@ -154,6 +154,11 @@ impl App {
             || self.shared_volumes.iter().any(|mount| mount.per_instance)
     }
 
+    /// Whether it sets a field that masters of 0.5 would lose.
+    pub fn has_fields_after_0_5(&self) -> bool {
+        self.schedule.is_some() || self.shares_machine || self.keep_exited || self.files_owner.is_some()
+    }
+
     /// Returns the size of the fields with higher tags than `last` in the binary form.
     pub(super) fn stored_bytes_after(&self, last: u8) -> usize {
         let mut bytes = Vec::new();

@@ -107,6 +107,9 @@ app_fields! {
     73 failover "failover": optional FailoverPolicy, read lifecycle::failover, stored json, extension Run;
     16 fetch "fetch": omitted Vec<Artifact>, read |node| node.list(artifact), stored json;
     47 files "files": omitted Vec<TaskFiles>, read super::read::files::files, stored json, extension Run;
+    /// The `UID:GID` that owns the copies of `files` in a container that starts as root, for an entrypoint that gives that up.
+    89 files_owner "filesOwner": optional String, read super::read::files::owner, stored plain, shown One(Text),
+        after "priority", extension Run;
     /// GPUs of each task.
     8 gpus "gpus": always u32 = 0, read count, stored plain, shown One(Integer), after "disk";
     14 health_checks "healthChecks": omitted Vec<HealthCheck>, read |node| node.set(checks::health_check),
@@ -182,6 +185,9 @@ app_fields! {
     /// The agent starts a container that has exited again, with its files, also without masters. It follows `restart`.
     60 restart_in_place "restartInPlace": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
         after "restartTogether", extension Run;
+    /// With `restartInPlace` and `restart`: a container that exits with 0 after its deployment stays, like a stopped one.
+    90 keep_exited "keepExited": omitted bool, read JsonNode::flag, stored plain, shown One(Flag), after "priority",
+        extension Rollout;
     /// When a task ends, all tasks of the apps in this group that have this field start again.
     49 restart_together "restartTogether": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
         after "priority", extension Rollout;
@@ -194,10 +200,14 @@ app_fields! {
     /// A deployment waits until the tasks have exited with 0, and so do the apps that depend on this one. It needs `restart`.
     54 run_to_completion "runToCompletion": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
         after "restart.attempts", extension Run;
+    87 schedule "schedule": optional Box<AppSchedule>, read lifecycle::schedule, stored json, extension Run;
     37 secrets "secrets": omitted BTreeMap<String, Secret>, read |node| node.map(secret), stored json;
     /// The volumes of the app's group that its tasks mount.
     55 shared_volumes "sharedVolumes": omitted Vec<SharedVolume>,
         read |node| node.list(super::read::files::shared_volume), stored json, extension Run;
+    /// The apps of a group that have this field run on one machine, and follow each other to the next one.
+    88 shares_machine "sharesMachine": omitted bool, read JsonNode::flag, stored plain, shown One(Flag), after "priority",
+        extension Rollout;
     /// The container starts only once a client attaches to it through `/v1/exec`, so it never runs unasked. It needs `restart`.
     69 start_on_attach "startOnAttach": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
         after "restart.attempts", extension Run;

@@ -1,4 +1,4 @@
-//! Rules about `autoscale`, `restart`, `runToCompletion`, `mirror` and `failover`.
+//! Rules about `autoscale`, `restart`, `schedule`, `runToCompletion`, `mirror` and `failover`.
 
 use super::{Findings, ValidationInput};
 use crate::app::model::{Autoscale, RestartPolicy, Volume, VolumeMode};
@@ -7,6 +7,7 @@ pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     let app = subject.app;
     app.autoscale.into_iter().for_each(|bounds| autoscale(subject, bounds, found));
     failover(subject, found);
+    schedule(subject, found);
     let message = "needs the field restart, since a task that is always started again never completes";
     found.require(app.run_to_completion != Some(true) || app.restart.is_some(), "/runToCompletion", message);
     let runs_once = app.restart.is_some_and(|restart| restart.policy == RestartPolicy::Never);
@@ -47,6 +48,25 @@ pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
             !is_set,
             "/restart",
             format!("cannot be combined with {name}, whose tasks always restart"),
+        );
+    }
+}
+
+fn schedule(subject: ValidationInput<'_>, found: &mut Findings) {
+    let app = subject.app;
+    for (name, is_set) in [
+        ("more than one instance", app.instances > Some(1)),
+        ("perAgent", app.per_agent == Some(true)),
+        ("autoscale", app.autoscale.is_some()),
+        ("restartInPlace", app.restart_in_place == Some(true)),
+        ("restartTogether", app.restart_together == Some(true)),
+        ("runToCompletion", app.run_to_completion == Some(true)),
+        ("startOnAttach", app.start_on_attach == Some(true)),
+    ] {
+        found.require(
+            app.schedule.is_none() || !is_set,
+            "/schedule",
+            format!("cannot be combined with {name}"),
         );
     }
 }

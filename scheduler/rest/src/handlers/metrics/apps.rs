@@ -163,7 +163,8 @@ impl MeasuredApp {
             entry: entry.clone(),
             running: (settled + running).saturating_sub(silent.running),
             healthy: (settled + healthy).saturating_sub(silent.healthy),
-            is_down: entry.app.instances > entry.finished().succeeded
+            is_down: entry.app.schedule.is_none()
+                && entry.app.instances > entry.finished().succeeded
                 && serving_count(state, entry, silent, now) == 0,
             is_failing: repeated_failure(entry, now).is_some(),
             is_stopped: is_stopped(state, entry),

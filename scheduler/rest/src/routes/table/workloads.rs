@@ -298,9 +298,38 @@ pub(super) static ROUTES: &[Route] = &[
     Route::new(Groups, "/v1/releases/{group}", OF_GROUP, &[
         read(Barrier, Measured, "Lists the releases of a group, and says when it expires.",
             |call| Box::pin(async move { releases::list(call.api, call.id) })).query(&[STALE]).returns::<api::ReleaseList>(),
-        change("POST", Barrier, Measured, &[], "Rolls all apps of a group back to a release. No data is deleted.",
+        change("POST", Barrier, Measured, &[], "Rolls a group back to a release, with its jobs, secrets and images. No data is deleted.",
             |call| Box::pin(releases::roll_back(call.api, call.request, call.id))).returns::<api::GroupRollback>()
-            .query(&[Field("to", Text, "Its number; without it, the last other one that has not failed."), FORCE, RELEASE, USER]),
+            .query(&[TO_RELEASE, FORCE, RELEASE, USER]),
+    ]),
+    Route::new(Groups, "/v1/plan/rollback/{group}", OF_APP, &[
+        change("POST", Barrier, Plan, &[DryRun], "Says what a rollback of a group would do, and changes nothing.",
+            |call| Box::pin(async move { releases::plan_rollback(call.api, call.request, call.id) }))
+            .returns::<api::ReleasePlan>().query(&[TO_RELEASE, FORCE]),
+    ]),
+    Route::new(Groups, "/v1/release", VISIBLE, &[
+        change("PUT", Barrier, Measured, &[DryRun],
+            "Changes apps, jobs, secrets and the names of images together, or nothing. A dry run returns a `ReleasePlan`.",
+            |call| Box::pin(release_change::put(call.api, call.request, call.body)))
+            .takes::<api::ReleaseDocument>().returns::<api::DeploymentResult>().query(&[
+                Field("name", Text, "As for `PUT /v1/apply`."),
+                Field("prune", Flag, "As for `PUT /v1/apply`."),
+                FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, RELEASE, USER, COMMIT, DIRTY, EXPIRES,
+            ]),
+    ]),
+    Route::new(Groups, "/v1/variables/{group}", always(Deploy, Path), &[
+        read(Barrier, Measured, "Shows the variables of a Compose project. The audit log records that.",
+            |call| Box::pin(variables::get(call.api, call.id))).returns::<api::VariableList>(),
+        change("PATCH", Barrier, Measured, &[], "Sets and removes variables of a Compose project. Its next release takes them.",
+            |call| Box::pin(variables::change(call.api, call.request, call.id, call.body)))
+            .takes::<api::VariableChanges>().with_status(204),
+    ]),
+    Route::new(Groups, "/v1/protection/{group}", OF_APP, &[
+        change("PUT", Barrier, Measured, &[],
+            "Protects a group. Requests that touch its data, passwords or mirrors then need `X-Gantry-Override-Protection: true`.",
+            |call| Box::pin(releases::set_protection(call.api, call.id, true))).with_status(204),
+        change("DELETE", Barrier, Measured, &[], "Ends the protection of a group.",
+            |call| Box::pin(releases::set_protection(call.api, call.id, false))).with_status(204),
     ]),
     Route::new(Groups, "/v1/expiries/{group}", OF_APP, &[
         change("PUT", Barrier, Measured, &[], "Renews or lifts the expiry of a top-level group, or gives an unused one an expiry.",

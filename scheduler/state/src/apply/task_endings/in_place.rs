@@ -1,5 +1,6 @@
 //! Follows the restarts that an agent carries out by itself (`restartInPlace`).
 
+use base::ids::AppId;
 use base::time::Timestamp;
 use spec::wire::{TaskReport, TaskRestarts, TaskState};
 
@@ -10,6 +11,8 @@ use crate::model::{Condition, Goal, KillReason, MostlyEmpty, State, Task};
 
 /// Time from its placement in which a task may crash because another app of its deployment is still starting.
 const PEERS_START_MILLIS: u64 = 60_000;
+/// The same if old tasks of those apps serve meanwhile.
+const PEERS_UPDATE_MILLIS: u64 = 8_000;
 
 impl Task {
     /// Takes the restarts of a report. What the task has shown before its container exited counts no longer.
@@ -38,15 +41,47 @@ impl Task {
 }
 
 impl State {
+    /// Whether a deployment waits for a task that has completed and kept its container.
+    pub(super) fn has_completed_in_deployment(&self, task: &Task) -> bool {
+        task.restarts().is_some_and(TaskRestarts::has_completed)
+            && self.deployment_of(&task.app.id).is_some()
+            && self.app(&task.app.id).is_some_and(|entry| !task.is_outdated(&entry.app))
+    }
+
     /// Whether a crash says nothing against the release of a task yet.
     fn excuses_crash(&self, task: &Task) -> bool {
-        let mut actions = self.deployment_of(&task.app.id).into_iter().flat_map(|change| change.actions());
-        let is_early = self.now.millis_since(task.staged_at) < PEERS_START_MILLIS;
-        task.app.run_to_completion || is_early && actions.any(|action| action.app != task.app.id)
+        let change = self.deployment_of(&task.app.id);
+        let actions = change.into_iter().flat_map(|change| change.actions());
+        let patience = |peer: &AppId| match self.app(peer).filter(|_| self.feature_level().since_0_6()) {
+            Some(entry)
+                if entry.app.run_to_completion
+                    && task.app.dependencies.iter().any(|id| id == peer.as_str()) =>
+            {
+                0
+            }
+            Some(entry) if entry.app.schedule.is_some() => 0,
+            Some(entry)
+                if entry.app.upgrade_strategy.minimum_health_capacity >= 1.0
+                    && change.is_some_and(|change| change.created_apps().all(|created| created != peer)) =>
+            {
+                PEERS_UPDATE_MILLIS
+            }
+            _ => PEERS_START_MILLIS,
+        };
+        let patience =
+            actions.filter(|action| action.app != task.app.id).map(|action| patience(&action.app)).max();
+        task.app.run_to_completion || self.now.millis_since(task.staged_at) < patience.unwrap_or(0)
     }
 }
 
 impl ApplyContext<'_> {
+    /// Ends a task that has completed and kept its container, so that its deployment can count it.
+    pub(in crate::apply) fn end_completed(&mut self, task: &Task) {
+        if task.goal == Goal::Running && self.state.has_completed_in_deployment(task) {
+            self.set_goal(&task.id, Goal::Restarting, KillReason::Surplus);
+        }
+    }
+
     /// Records the crashes that a report has added as a failure. A task that fails its release ends, so that the stable
     /// definition can take its place.
     pub(in crate::apply) fn record_crashes(&mut self, before: &Task, after: &Task) {

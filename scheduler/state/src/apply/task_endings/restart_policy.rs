@@ -1,10 +1,12 @@
-//! Decides whether an instance whose task has exited gets another one: by the field `restart`, or because a person has stopped it.
+//! Decides whether an instance whose task has exited gets another one: by the fields `restart` and `schedule`, or because a person has stopped it.
 
+use base::ids::AppId;
+use base::time::Timestamp;
 use spec::wire::{RestartStage, TaskState};
 
 use super::Ending;
 use crate::apply::ApplyContext;
-use crate::model::{AppPhase, Deployment, Goal, Task, TaskInputs};
+use crate::model::{AppPhase, Deployment, Event, Goal, Outcome, Task, TaskInputs};
 
 /// What the end of a task means for its instance.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -17,6 +19,9 @@ pub(super) enum InstanceFate {
 impl ApplyContext<'_> {
     /// Counts the exit of a task. Ends that its program has not chosen, such as kills and failed launches, never finish an instance.
     pub(super) fn count_exit(&mut self, task: &Task, ending: &Ending) -> InstanceFate {
+        if task.app.schedule.is_some() {
+            return self.end_scheduled(task, ending);
+        }
         let has_exited = task.goal == Goal::Running
             && task.fills_instance()
             // No client would attach to the next task.
@@ -25,6 +30,7 @@ impl ApplyContext<'_> {
             && matches!(ending.state, TaskState::Finished | TaskState::Failed);
         let restarts_max = match task.app.restart {
             _ if self.stays_stopped(task) => None,
+            _ if task.goal == Goal::Restarting && self.state.has_completed_in_deployment(task) => None,
             Some(restart) if has_exited => Some(restart.restarts_max()),
             _ => return InstanceFate::GoesOn,
         };
@@ -47,6 +53,36 @@ impl ApplyContext<'_> {
         fate
     }
 
+    /// Has an app run that was waiting for its time.
+    pub(in crate::apply) fn start_scheduled(&mut self, app: &AppId, planned_until: Timestamp) -> Outcome {
+        let now = self.state.now;
+        if let Some(runs) = self.entry_mut(app).and_then(|entry| entry.scheduled_runs.as_mut())
+            && (runs.planned_until < planned_until || mutants::is_enabled(mutants::Mutant::RepeatScheduled))
+        {
+            runs.planned_until = planned_until;
+            runs.start(now);
+            self.emit(Event::DelayChanged { id: app.clone() });
+        }
+        Outcome::Done
+    }
+
+    /// Ends the run of a task, unless it never started or gets another attempt.
+    pub(super) fn end_scheduled(&mut self, task: &Task, ending: &Ending) -> InstanceFate {
+        let (has_started, now) = (task.started_at.is_some() || ending.exit.is_some(), self.state.now);
+        let runs = self.entry_of(&task.id).and_then(|entry| entry.scheduled_runs.as_mut());
+        let Some(runs) = runs.filter(|runs| has_started && runs.due_since.is_some()) else {
+            return InstanceFate::GoesOn;
+        };
+        let has_failed = ending.state != TaskState::Finished;
+        let retries = task.app.restart.map_or(0, |restart| restart.restarts_max());
+        if has_failed && task.goal == Goal::Running && runs.retried < retries {
+            runs.retried += 1;
+            return InstanceFate::GoesOn;
+        }
+        runs.end(now, has_failed);
+        if has_failed { InstanceFate::Failed } else { InstanceFate::Succeeded }
+    }
+
     /// Whether a transfer has ended a task that a person had stopped. Its container cannot stay, since it has the former copy mounted.
     fn stays_stopped(&self, task: &Task) -> bool {
         task.goal == Goal::Restarting
@@ -63,6 +99,7 @@ impl ApplyContext<'_> {
         };
         let id = &entry.app.id;
         match (fate, self.state.phase(id)) {
+            _ if task.app.schedule.is_some() => self.clear_delay(id),
             (InstanceFate::Failed, AppPhase::Changing(_, deployment)) if !deployment.is_stopped() => {
                 let stopped =
                     Deployment { failure: entry.failures.last().cloned(), ..Deployment::clone(deployment) };

@@ -19,13 +19,14 @@ pub(super) enum AccessRecord {
     Change(AuditEntry),
     Refusal(AuditEntry),
     Quota(GroupId, Quota),
+    Protected(GroupId),
 }
 
 /// Returns all records, created on demand.
 pub(super) fn access_records(access: Access) -> impl Iterator<Item = AccessRecord> + Send + use<> {
     let (requires_tokens, records) = (access.requires_tokens, count(&access));
     let header = (access != Access::default()).then_some(AccessRecord::Header { requires_tokens, records });
-    let Access { requires_tokens: _, tokens, policies, quotas, secrets, audit } = access;
+    let Access { requires_tokens: _, tokens, policies, quotas, secrets, protected, audit } = access;
     let quotas = quotas.into_iter().map(|(group, quota)| AccessRecord::Quota(group, quota));
     let tokens = tokens.into_iter().map(|(name, token)| AccessRecord::Token(name, token));
     let policies = policies.into_iter().map(|(group, policy)| AccessRecord::Policy(group, policy));
@@ -38,15 +39,16 @@ pub(super) fn access_records(access: Access) -> impl Iterator<Item = AccessRecor
         .chain(policies)
         .chain(quotas)
         .chain(secrets)
+        .chain(protected.into_iter().map(AccessRecord::Protected))
         .chain(changes)
         .chain(refusals)
 }
 
 /// Returns the number of records besides the header.
 pub(super) fn count(access: &Access) -> u64 {
-    let Access { requires_tokens: _, tokens, policies, quotas, secrets, audit } = access;
+    let Access { requires_tokens: _, tokens, policies, quotas, secrets, protected, audit } = access;
     let audited = audit.changes.len() + audit.refusals.len();
-    (tokens.len() + policies.len() + quotas.len() + secrets.len() + audited) as u64
+    (tokens.len() + policies.len() + quotas.len() + secrets.len() + protected.len() + audited) as u64
 }
 
 /// Adds what a record contains. A header returns the number of records that follow it.
@@ -60,6 +62,7 @@ pub(super) fn restore(access: &mut Access, record: AccessRecord) -> Option<u64> 
         AccessRecord::Policy(group, policy) => drop(access.policies.insert(group, policy)),
         AccessRecord::Quota(group, quota) => drop(access.quotas.insert(group, quota)),
         AccessRecord::Secret(name, secret) => drop(access.secrets.insert(name, secret)),
+        AccessRecord::Protected(group) => drop(access.protected.insert(group)),
         AccessRecord::Change(entry) => access.audit.changes.push(&entry, usize::MAX),
         AccessRecord::Refusal(entry) => access.audit.refusals.push(&entry, usize::MAX),
     }

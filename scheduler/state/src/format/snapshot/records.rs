@@ -284,6 +284,8 @@ pub(super) struct AppRecord {
     pub(super) scale_decisions: Vec<ScaleDecision>,
     #[serde(skip)]
     pub(super) was_behind_traefik: bool,
+    #[serde(skip)]
+    pub(super) scheduled_runs: Option<crate::model::ScheduledRuns>,
 }
 
 base::tagged_fields!(AppRecord {
@@ -311,6 +313,7 @@ base::tagged_fields!(AppRecord {
     32 claimed_at = ClaimTimes::new();
     33 scale_decisions = Vec::new();
     34 was_behind_traefik = false;
+    35 scheduled_runs = None;
 });
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -743,6 +746,7 @@ impl AppRecord {
             evictions: entry.evictions.clone(),
             scale_decisions: entry.scale_decisions.to_vec(),
             was_behind_traefik: entry.was_behind_traefik && format.since_0_6(),
+            scheduled_runs: entry.scheduled_runs.as_deref().copied(),
         }
     }
 }

@@ -296,6 +296,7 @@ fn entry(record: AppRecord) -> Result<AppEntry, SnapshotError> {
         evictions: record.evictions,
         scale_decisions: record.scale_decisions.into(),
         was_behind_traefik: record.was_behind_traefik,
+        scheduled_runs: record.scheduled_runs.map(Box::new),
         ..AppEntry::new(current)
     })
 }

@@ -37,6 +37,9 @@ impl AppEntry {
 
     /// Returns the counts of the configuration of a definition.
     pub fn finished_of(&self, app: &App) -> FinishedCounts {
+        if app.schedule.is_some() {
+            return self.finished_between_runs(app);
+        }
         let can_finish = app.restart.is_some() || app.restart_in_place;
         let inputs = can_finish.then(|| self.inputs_of(app.config_version())).flatten();
         inputs.map(|inputs| inputs.finished).unwrap_or_default()

@@ -125,8 +125,10 @@ impl State {
         // Volumes reserve nothing, so by memory alone all those of one deployment would go to one agent.
         let volumes = |agent: &Agent| self.volumes.values().filter(|claim| claim.agent == agent.id).count();
         let suitable = agents().filter(|agent| check(agent).is_ok());
+        let homes = Vec::from_iter(self.shared_machine(app).into_iter().chain(self.project_homes(app)));
+        let distance = |agent: &Agent| homes.iter().position(|home| **home == agent.id).unwrap_or(usize::MAX);
         suitable
-            .min_by_key(|agent| (volumes(agent), Reverse(agent.free().mem_mib)))
+            .min_by_key(|agent| (distance(agent), volumes(agent), Reverse(agent.free().mem_mib)))
             .ok_or_else(|| agents().filter_map(|agent| check(agent).err()).collect())
     }
 

@@ -1,0 +1,108 @@
+//! `compose env`, and how the cluster's variables get into a project.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path};
+
+use anyhow::{Context, ensure};
+use api::{VariableChanges, VariableList};
+use client::{MasterClient, Method, StatusCode};
+use compose::Options;
+use compose::translate::group_id;
+use serde_json::json;
+
+use super::local;
+use crate::args::{EnvVerb, Output};
+use crate::output::table::{print_done, print_json};
+use crate::output::terminal;
+
+/// They choose the project, so they are needed before the cluster can be asked.
+const SELECTING: [&str; 4] =
+    ["COMPOSE_PROJECT_NAME", "COMPOSE_FILE", "COMPOSE_PATH_SEPARATOR", "COMPOSE_ENV_FILES"];
+
+fn path_of(options: &Options) -> anyhow::Result<(String, String)> {
+    let group = group_id(&compose::project_name(options)?);
+    Ok((format!("/v1/variables{group}"), group))
+}
+
+/// Returns the options with the project's variables. Masters of 0.5 have none.
+pub async fn added_to(master: &MasterClient, options: &Options) -> anyhow::Result<Options> {
+    let (path, group) = path_of(options)?;
+    let stored = master.get_optional::<VariableList>(&path).await?.unwrap_or_default().variables;
+    if !stored.is_empty() {
+        terminal::print_error(&format!("note: using the variables that the cluster has for {group}"));
+    }
+    Ok(Options { stored, ..options.clone() })
+}
+
+pub async fn run(
+    master: &MasterClient,
+    output: Output,
+    options: &Options,
+    verb: EnvVerb,
+) -> anyhow::Result<()> {
+    let (path, group) = path_of(options)?;
+    let supported = |error: client::ClientError| match error.has_status(StatusCode::NOT_FOUND) {
+        true => anyhow::anyhow!("the masters keep no variables: upgrade them to 0.6 or later"),
+        false => error.into(),
+    };
+    let mut changes = VariableChanges::default();
+    match verb {
+        EnvVerb::List { values } => {
+            return list(output, master.get(&path).await.map_err(supported)?, values, &group);
+        }
+        EnvVerb::Unset { names } => changes.unset = names,
+        EnvVerb::Set { variables } => {
+            for text in &variables {
+                let (name, value) =
+                    text.split_once('=').map_or((&**text, None), |(name, value)| (name, Some(value)));
+                let (file, own) = name.rsplit_once(':').unwrap_or((".env", name));
+                ensure!(
+                    !SELECTING.contains(&own),
+                    "{own} chooses the project, so the cluster cannot keep it"
+                );
+                let value = value.or(options.environment.get(own).map(String::as_str));
+                let value = value.context("write NAME=VALUE, or the name of a variable of the shell")?;
+                changes.set.insert(key(Path::new(file), own), value.to_owned());
+            }
+        }
+        EnvVerb::Import { file, target } => {
+            let read = compose::env_file(options, &file)?;
+            read.warnings.iter().for_each(|warning| local::warn(warning));
+            let target = target.or(read.of_services).unwrap_or_else(|| ".env".into());
+            let kept = read.variables.into_iter().filter(|(name, _)| !SELECTING.contains(&name.as_str()));
+            changes.set = kept.map(|(name, value)| (key(&target, &name), value)).collect();
+            ensure!(!changes.set.is_empty(), "{} has no variables", file.display());
+        }
+    }
+    match master.execute(Method::PATCH, &path, Some(&json!(changes))).await {
+        Err(error) if changes.unset.is_empty() => return Err(supported(error)),
+        done => done?,
+    }
+    let names = Vec::from_iter(changes.set.keys().chain(&changes.unset).map(String::as_str)).join(", ");
+    let what = if changes.set.is_empty() { "removed from" } else { "set for" };
+    print_done(output, &format!("{what} {group}: {names}. The next `up` deploys that"))
+}
+
+fn key(file: &Path, name: &str) -> String {
+    let file = std::path::PathBuf::from_iter(file.components().filter(|part| *part != Component::CurDir));
+    if file == Path::new(".env") { name.to_owned() } else { format!("{}:{name}", file.display()) }
+}
+
+fn list(output: Output, list: VariableList, shows_values: bool, group: &str) -> anyhow::Result<()> {
+    let shown = list.variables.into_iter().map(|(name, value)| (name, Some(value).filter(|_| shows_values)));
+    let shown = BTreeMap::from_iter(shown);
+    if output == Output::Json {
+        return print_json(&json!({"variables": shown}));
+    }
+    if shown.is_empty() {
+        terminal::print_error(&format!(
+            "{group} has no variables; `clusterctl compose env import .env` stores those of a file"
+        ));
+    }
+    for (name, value) in shown {
+        // As an env file has it.
+        let quoted = |value: String| format!("={}", json!(value)).replace('$', "\\$");
+        terminal::print(&format!("{name}{}", value.map(quoted).unwrap_or_default()));
+    }
+    Ok(())
+}
