@@ -77,7 +77,8 @@ pub(super) struct Live {
 pub(super) fn wrong_release(live: &Live, possible: &[Release]) -> Option<Finding> {
     let has_code = |it: &&Release| live.parts.iter().all(|part| part.contains(&format!("|{}|", it.code)));
     let has_secrets = |it: &Release| {
-        live.passwords == [it.password]
+        // Routes take the password of a later release at once, even if its tasks fail.
+        possible.iter().skip_while(|other| *other != it).any(|later| live.passwords == [later.password])
             && live.parts.iter().all(|part| part.ends_with(&format!("|key-{}", it.key)))
     };
     let wrong = match possible.iter().find(has_code) {

@@ -63,11 +63,38 @@ pub(super) const RELEASE: Line = line(UP, Effect::Release(Secrets::New));
 const FIX: Line = line(UP, Effect::Release(Secrets::Unchanged));
 const CRASHING: Line =
     Line { command: "edit crashing {versions} && clusterctl compose up --build", must_fail: true, ..RELEASE };
+/// A rollback names its release, so that it can be repeated.
+const NOTE_RELEASE: Line = line(
+    "clusterctl compose versions | awk '/current/ { print $1; exit }' | grep . >~/release",
+    Effect::None,
+);
+const ROLLBACK: &str = "clusterctl compose rollback $(cat ~/release)";
+const KILLED: Line = Line {
+    command: "edit good {versions} && timeout -s KILL $(shuf -n 1 -i 5-40)e-1 clusterctl compose up --build; sleep 30; false",
+    ..CRASHING
+};
+const OTHER_ENV: Line = Line {
+    command: "clusterctl compose env import .env && clusterctl compose env set SITE=production && edit good {versions} && \
+              cp -rT . ../colleague && cd ../colleague && echo SITE=development >.env && clusterctl compose up --build",
+    proof: "! machine {db} run 'docker ps -q | xargs docker inspect | grep SITE=development'",
+    ..FIX
+};
+const PROTECTED: Line = line(
+    "clusterctl compose protect && ! clusterctl compose down -v && ! clusterctl compose restart db && clusterctl compose protect --off",
+    Effect::None,
+);
+const SCHEDULE: Line = line(
+    "clusterctl compose -f compose.yaml -f reports.yaml up && \
+     timeout 150 sh -c 'until clusterctl compose ps | grep \"last run succeeded\"; do sleep 5; done'",
+    Effect::None,
+);
 const WRONG: Line = Line { command: "edit wrong {versions} && clusterctl compose up --build", ..FIX };
 const FOREIGN: Line = line(
     "cp -rT . ../colleague && cd ../colleague && edit good {versions} && clusterctl compose up --build",
     Effect::Release(Secrets::Foreign),
 );
+const OWN_KEY: Line =
+    Line { command: "edit good {versions} && clusterctl compose up --build --keep-local shop/key", ..FIX };
 pub(super) const BACKUP: Line = line("clusterctl backups run", Effect::Backup);
 const RESTORE: Line = line("sleep 5; clusterctl backups restore /shop", Effect::Restore);
 const REHEARSE: Line = line("rehearse {spare}", Effect::Machines);
@@ -92,13 +119,14 @@ const UPGRADE: Line = Line {
     ..line("~/new upgrade; ln -sf ~/new ~/bin/clusterctl", Effect::None)
 };
 
-pub(super) static ACTIONS: [Action; 15] = [
+pub(super) static ACTIONS: [Action; 19] = [
     action("release", &[RELEASE], &[]),
     action("move", &[MOVE], &[]),
-    action("rollback", &[RELEASE, line("clusterctl compose rollback", Effect::Rollback)], &[]),
+    action("rollback", &[NOTE_RELEASE, RELEASE, line(ROLLBACK, Effect::Rollback)], &[]),
     action("reboot", &[REBOOT], &[]),
     action("backup", &[BACKUP], &[]),
-    action("crashing-release", &[CRASHING], &[FIX]),
+    action("crashing-release", &[NOTE_RELEASE, CRASHING, line(ROLLBACK, Effect::None)], &[FIX]),
+    action("killed-client", &[KILLED], &[FIX]),
     action("drain", &[DRAIN], &[on_machines("clusterctl agents resume {it}", "true")]),
     action("down-up", &[DOWN, REOPEN], &[]),
     action(
@@ -112,7 +140,18 @@ pub(super) static ACTIONS: [Action; 15] = [
     action("wrong-release", &[WRONG], &[FIX]),
     action("restore", &[BACKUP, RESTORE], &[]),
     action("rehearse", &[BACKUP, REHEARSE], &[]),
-    action("other-checkout", &[FOREIGN], &[FIX]),
+    action(
+        "other-checkout",
+        &[FOREIGN],
+        &[Line { must_fail: true, ..line("clusterctl compose up", Effect::None) }, OWN_KEY],
+    ),
+    action(
+        "other-env",
+        &[OTHER_ENV],
+        &[line("clusterctl compose env list | xargs -r clusterctl compose env unset", Effect::None)],
+    ),
+    action("protect", &[PROTECTED], &[]),
+    action("schedule", &[SCHEDULE], &[line("clusterctl compose up --remove-orphans", Effect::None)]),
     action("replace", &[JOIN, DRAIN, UNINSTALL], &[]),
     // A round with this step begins with a cluster of the last release.
     action("upgrade", &[UPGRADE], &[]),

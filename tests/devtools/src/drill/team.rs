@@ -93,7 +93,10 @@ impl<'a> Team<'a> {
         match (line.effect, result.is_ok()) {
             (Effect::Release(_), true) => self.previous = std::mem::replace(&mut self.current, vec![release]),
             (Effect::Release(_), false) => self.current.push(release),
-            (Effect::Rollback, true) => self.current = self.previous.clone(),
+            (Effect::Rollback, true) => {
+                let password = self.checkout.password;
+                self.current = self.previous.iter().map(|release| Release { password, ..*release }).collect();
+            }
             (Effect::Up, true) => self.current = vec![release],
             (Effect::Backup, true) => self.backup = Period(began, now()),
             (Effect::Restore, is_done) => {

@@ -12,6 +12,7 @@ services:
     image: postgres:15
     restart: always
     stop_signal: SIGINT
+    environment: {SITE: "${SITE:-production}"}
     volumes: ["data:/data", "wal:/wal", "spool:/spool"]
     healthcheck: {test: "grep ready /data/postmaster.pid && nc 127.0.0.1 5432 </dev/null", interval: 3s, start_period: 1m}
   migrate:
