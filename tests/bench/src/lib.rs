@@ -60,6 +60,8 @@ pub enum BenchCommand {
     Logs(containers::logs::LogsBenchArgs),
     /// How many good tasks stay when a release does not work, compared with Docker Swarm.
     BadRelease(bad_release::BadReleaseArgs),
+    /// The time of `compose up` beside Docker Compose.
+    Compose(containers::compose::ComposeArgs),
     /// Simulated tasks that fail at a constant rate: each must be replaced, and neither memory nor disk may
     /// grow.
     Churn(million::churn::ChurnArgs),
@@ -119,7 +121,11 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Backup(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
             backup::run(options)
         }
+        BenchCommand::Compose(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
+            containers::compose::run(options)
+        }
         _ if cfg!(debug_assertions) => exec_optimized(),
+        BenchCommand::Compose(options) => containers::compose::run(options),
         BenchCommand::BadRelease(options) => bad_release::run(options),
         BenchCommand::Recovery(options) => recovery::run(options),
         BenchCommand::Launch(options) => launch::run(options),
