@@ -196,9 +196,13 @@ pub async fn run(
     let changed = Vec::from_iter(
         of_apps.apps.iter().filter(|app| app.created || !app.changes.is_empty()).map(|app| &app.app),
     );
+    let mut ended = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
+    // A container that exits from here on has had its run.
+    let has_stopped = |app: &&services::Service| app.tasks.iter().flatten().any(is_stopped);
+    let stopped = ended.iter().filter(has_stopped).map(|app| app.definition.id.clone());
+    let stopped = BTreeSet::from_iter(stopped.filter(|id| selected.contains(id)));
     // Nothing waits for such a service, so it may be a server that was shut down. Its start is a deployment of its own, which comes
     // before the release unless it has to wait for that.
-    let mut ended = services::all_of(&release.deployed)?;
     ended.retain(|app| {
         let outline = &app.definition;
         app.finished.as_ref().is_some_and(|finished| finished.succeeded >= outline.instances)
@@ -212,7 +216,7 @@ pub async fn run(
     let lines = release.lines();
     if release.translation.apps.is_empty() && release.parts.remove.is_empty() {
         start(master, first, None, args).await?;
-        return start_stopped(master, project, &selected, None, args).await.map(|()| ExitCode::SUCCESS);
+        return start_stopped(master, project, &stopped, None, args).await.map(|()| ExitCode::SUCCESS);
     }
     start(master, first, Some(&lines), args).await?;
     super::anonymous::carry_over(master, &release.translation).await?;
@@ -222,7 +226,7 @@ pub async fn run(
     let ids: Vec<String> = translation.apps.values().map(|app| app.id.clone()).collect();
     let removed = if is_whole { parts.remove } else { Vec::new() };
     let change = AcceptedChange::of_many(&answer, deployed.group.clone(), ids.clone(), removed);
-    start_stopped(master, project, &selected, Some(&lines), args).await?;
+    start_stopped(master, project, &stopped, Some(&lines), args).await?;
     let wait = WaitArgs { force: true, detach: args.no_wait, timeout: args.wait_timeout };
     let (has_succeeded, mut result) =
         progress::follow(master, change, lines, &wait, args.max_failures).await?;
@@ -248,6 +252,10 @@ pub async fn run(
     Ok(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+fn is_stopped(task: &api::TaskInfo) -> bool {
+    services::state_of(task) == "exited" && task.outdated != Some(true) && task.state != "TASK_KILLING"
+}
+
 /// Starts the stopped containers of some apps, unless they are about to be replaced.
 async fn start_stopped(
     master: &MasterClient,
@@ -256,9 +264,6 @@ async fn start_stopped(
     lines: Option<&ServiceLines>,
     args: &UpArgs,
 ) -> anyhow::Result<()> {
-    let is_stopped = |task: &api::TaskInfo| {
-        services::state_of(task) == "exited" && task.outdated != Some(true) && task.state != "TASK_KILLING"
-    };
     let mut stopped = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
     stopped.retain(|app| ids.contains(&app.definition.id) && app.tasks.iter().flatten().any(is_stopped));
     start(master, stopped, lines, args).await

@@ -41,10 +41,9 @@ impl Task {
 }
 
 impl State {
-    /// Whether a deployment waits for a task that has completed and kept its container.
-    pub(super) fn has_completed_in_deployment(&self, task: &Task) -> bool {
+    /// Whether a task of the current definition has exited with 0 by itself, and kept its container.
+    pub(super) fn has_completed_in_place(&self, task: &Task) -> bool {
         task.restarts().is_some_and(TaskRestarts::has_completed)
-            && self.deployment_of(&task.app.id).is_some()
             && self.app(&task.app.id).is_some_and(|entry| !task.is_outdated(&entry.app))
     }
 
@@ -77,7 +76,8 @@ impl State {
 impl ApplyContext<'_> {
     /// Ends a task that has completed and kept its container, so that its deployment can count it.
     pub(in crate::apply) fn end_completed(&mut self, task: &Task) {
-        if task.goal == Goal::Running && self.state.has_completed_in_deployment(task) {
+        let is_awaited = || self.state.deployment_of(&task.app.id).is_some();
+        if task.goal == Goal::Running && self.state.has_completed_in_place(task) && is_awaited() {
             self.set_goal(&task.id, Goal::Restarting, KillReason::Surplus);
         }
     }

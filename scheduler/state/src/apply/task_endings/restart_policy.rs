@@ -30,7 +30,7 @@ impl ApplyContext<'_> {
             && matches!(ending.state, TaskState::Finished | TaskState::Failed);
         let restarts_max = match task.app.restart {
             _ if self.stays_stopped(task) => None,
-            _ if task.goal == Goal::Restarting && self.state.has_completed_in_deployment(task) => None,
+            _ if task.goal == Goal::Restarting && self.state.has_completed_in_place(task) => None,
             Some(restart) if has_exited => Some(restart.restarts_max()),
             _ => return InstanceFate::GoesOn,
         };
