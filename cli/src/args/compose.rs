@@ -182,7 +182,7 @@ pub enum ComposeVerb {
         after_help = "Example:\n  clusterctl compose rollback --plan\n  clusterctl compose rollback 12"
     )]
     Rollback {
-        /// Number of the release. [default: the last one that differs, and has neither failed nor been rolled back]
+        /// Number of the release. One that was rolled back counts as failed. [default: the last one that differs and has not failed]
         release: Option<String>,
         /// Change nothing; show what would change.
         #[arg(long)]
