@@ -162,7 +162,6 @@ impl WaitingQuery {
     /// for slow resolvers do not keep out those that ask for names of the cluster.
     async fn answer(self, handler: &impl Handler, busy: Option<WorkGuard>) -> Vec<u8> {
         let Self { query, packet, via, client, source, slot } = self;
-        let busy = busy.filter(|_| source == AnswerSource::Cluster);
         if let Some(names) = handler.upstream().network_names()
             && let Some(reply) = network_names::find_soon(names, &query, client).await.reply(&query, via)
         {
@@ -594,8 +593,10 @@ impl<H: Handler> TcpServer<H> {
                 }
                 PacketAction::Ask(query) => {
                     let (server, unread, activity) = (self.clone(), unread.clone(), activity.clone());
+                    // It is dropped here, because a busy runtime may start the tasks of many connections late.
+                    let busy = (query.source == AnswerSource::Cluster).then_some(busy);
                     let answering = async move {
-                        let reply = query.answer(&*server.handler, Some(busy)).await;
+                        let reply = query.answer(&*server.handler, busy).await;
                         server.handler.metrics().count_response(&reply, received.elapsed());
                         queue_reply(reply, permit, &unread, &activity);
                     };

@@ -208,13 +208,24 @@ async fn connections_that_wait_for_outside_names_do_not_keep_others_out() {
     let dead = [resolver(|_| None).await, resolver(|_| None).await, resolver(|_| None).await];
     let upstream = Upstream::fixed(dead.each_ref().map(|resolver| resolver.at));
     let server = server(zone([task("web", 1)]), upstream).await;
-    let (start, mut waiting) = (Instant::now(), Vec::new());
-    for n in 0..DNS_CONNECTIONS_PER_ADDRESS_MAX {
-        let mut stream = TcpStream::connect(server.at).await.unwrap();
-        write(&mut stream, &query(&format!("{n}.example.org."), RecordType::A, None)).await;
-        waiting.push(stream);
-    }
     ask_over_tcp(server.at).await;
+    // Nothing yields from here on, so this is also a runtime that is too busy to start asking the resolvers.
+    let send = |name: &str| {
+        let mut stream = std::net::TcpStream::connect(server.at).unwrap();
+        let packet = query(name, RecordType::A, None);
+        let length = u16::try_from(packet.len()).unwrap().to_be_bytes();
+        stream.write_all(&[&length[..], &packet].concat()).unwrap();
+        stream
+    };
+    let start = Instant::now();
+    let waiting: Vec<_> =
+        (0..DNS_CONNECTIONS_PER_ADDRESS_MAX).map(|n| send(&format!("{n}.example.org."))).collect();
+    std::thread::sleep(Duration::from_millis(200));
+    let mut further = send("web.marathon.mesos.");
+    further.set_read_timeout(Some(SOON)).unwrap();
+    further.read_exact(&mut [0; 2]).expect("an answer");
+    ask_over_tcp(server.at).await;
+    drop(waiting);
     assert!(start.elapsed().as_secs() < 5, "the others had their answers by then");
     server.stop().await;
 }
