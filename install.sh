@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs clusterctl from a release: the full program on Linux, the client on macOS.
 #
-#   GANTRY_RELEASES     address of the releases; for a GitHub repository, its URL followed by /releases (required)
+#   GANTRY_RELEASES     address of the releases; for a GitHub repository, its URL followed by /releases. A published copy has its own
 #   GANTRY_VERSION      for example 0.5.0 (default: the latest)
 #   GANTRY_INSTALL_DIR  default: /usr/local/bin if it is writable, or else ~/.local/bin
 #   GANTRY_PLATFORM     for example linux-aarch64 (default: this machine's)
@@ -14,7 +14,9 @@ fail() {
 
 # Called on the last line, so that a download that was cut short does nothing.
 main() {
-  [ -n "${GANTRY_RELEASES:-}" ] || fail "set GANTRY_RELEASES to the address of the releases"
+  # A release writes its own address in here.
+  : "${GANTRY_RELEASES:=}"
+  [ -n "$GANTRY_RELEASES" ] || fail "set GANTRY_RELEASES to the address of the releases"
   command -v curl > /dev/null || fail "curl is not installed"
   platform=${GANTRY_PLATFORM:-$(uname -sm | tr 'A-Z ' 'a-z-' | sed s/arm64/aarch64/)}
   archive=clusterctl-$platform.tar.gz

@@ -39,6 +39,9 @@ jobs:
         with:
           path: programs
       - run: rustup update stable && cargo xtask release --programs programs
+        env:
+          # The install script gets this address.
+          GANTRY_RELEASES: ${{ github.server_url }}/${{ github.repository }}/releases
       - name: Check that the tag is the version
         run: test -f "target/dist/gantry_${GITHUB_REF_NAME#v}_amd64.deb"
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." target/dist/*

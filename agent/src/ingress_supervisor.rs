@@ -4,6 +4,7 @@
 //! same program and options. Otherwise it starts another one, which takes over the sockets and the table.
 
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -79,7 +80,7 @@ pub(crate) struct IngressHandle {
 
 impl IngressHandle {
     /// Starts the supervisor, if the agent is to run an ingress.
-    pub(crate) fn start(choice: &IngressChoice, data_dir: &Path) -> Option<Self> {
+    pub(crate) fn start(choice: &IngressChoice, ip: IpAddr, data_dir: &Path) -> Option<Self> {
         let (IngressChoice::Process(options)
         | IngressChoice::OnDemand(options)
         | IngressChoice::Embedded(options)) = choice
@@ -90,6 +91,7 @@ impl IngressHandle {
             options: IngressOptions { dir: data_dir.join(DIR), build: build(), ..options.clone() },
             is_embedded: matches!(choice, IngressChoice::Embedded(_)),
             is_on_demand: matches!(choice, IngressChoice::OnDemand(_)),
+            ip,
             log: data_dir.join(LOG_FILE),
             client: client(data_dir),
             embedded: None,
@@ -134,6 +136,8 @@ struct IngressSupervisor {
     options: IngressOptions,
     is_embedded: bool,
     is_on_demand: bool,
+    /// That of the agent.
+    ip: IpAddr,
     log: PathBuf,
     client: IngressClient,
     /// The ingress, if it runs in this process.
@@ -216,7 +220,9 @@ impl IngressSupervisor {
         };
         let is_applied = |table: &Arc<_>| self.applied.as_ref().is_some_and(|it| Arc::ptr_eq(it, table));
         let Some(table) = table.filter(|table| !is_applied(table)) else { return Ok(status) };
-        let status = self.client.apply(&table.whole()).await?;
+        let mut whole = table.whole();
+        whole.withdrawn.retain(|ip| *ip == self.ip);
+        let status = self.client.apply(&whole).await?;
         self.applied = Some(table.clone());
         Ok(status)
     }

@@ -64,3 +64,5 @@ pub mod runtime {
         pub use crate::runtimes::process::*;
     }
 }
+
+pub use host::oom_scores::protect_agent;

@@ -33,6 +33,8 @@ pub struct AgentOptions {
     pub data_dir: PathBuf,
     /// The address at which the agent's tasks are reached.
     pub ip: IpAddr,
+    /// The addresses at which visitors reach the machine; by default its public ones.
+    pub public_ips: Vec<IpAddr>,
     /// `HOST` of its tasks; by default the address.
     pub hostname: Option<String>,
     /// Host ports that placement may use, as inclusive ranges; by default a range that no other agent on the machine
@@ -105,6 +107,7 @@ impl AgentOptions {
             join_token: None,
             data_dir,
             ip,
+            public_ips: Vec::new(),
             hostname: None,
             ports: None,
             fixed_ports: Vec::new(),

@@ -190,11 +190,13 @@ fn run_server(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
 /// Whether a verb has work to do that must not end because the reader of its output is gone. It prints with
 /// [`terminal::announce`].
 fn works_unread(verb: &Verb) -> bool {
-    use args::remote::RemoteVerb::{Forward, Reboot, Ui};
+    use args::machine::MachinesVerb::{Check, Remove, Replace};
+    use args::remote::RemoteVerb::{Forward, Machines, Reboot, Ui};
     matches!(
         verb,
         Verb::Standby
             | Verb::Remote(Forward { .. } | Reboot(_) | Ui { .. })
+            | Verb::Remote(Machines { verb: Some(Check { .. } | Remove(_) | Replace { .. }) })
             | Verb::ServeIngress { .. }
             | Verb::WireguardTunnel { .. }
             | Verb::Dev(_)

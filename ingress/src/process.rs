@@ -165,10 +165,13 @@ impl IngressProcess {
             Ok(table) => (table, None),
             // The running process has a table, so it had better stay.
             Err(error) if predecessor.is_some() => return Err(error),
-            Err(error) => (RoutingTable::default(), Some(error)),
+            Err(error) => (None, Some(error)),
         };
         let mut compiler = TableCompiler::default();
-        let routing = ArcSwap::from_pointee(compiler.compile(table, options.workers()));
+        let is_loaded = table.is_some();
+        let mut routing = compiler.compile(table.unwrap_or_default(), options.workers());
+        routing.is_ready &= is_loaded;
+        let routing = ArcSwap::from_pointee(routing);
         let stopping = CancellationToken::new();
         let dataplane = Arc::new(Dataplane {
             routing,
@@ -305,9 +308,9 @@ impl IngressProcess {
     }
 }
 
-fn load(dir: &Path) -> io::Result<RoutingTable> {
+fn load(dir: &Path) -> io::Result<Option<RoutingTable>> {
     match fs::read(dir.join(TABLE_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(RoutingTable::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => Ok(serde_json::from_slice(&read?)?),
     }
 }

@@ -87,6 +87,8 @@ pub struct Routing {
     pub challenges: BTreeMap<String, String>,
     pub front: routes::FrontProxies,
     pub pages: BTreeMap<String, String>,
+    /// Whether balancers are to send visitors here.
+    pub is_ready: bool,
     /// The counters of requests without a route.
     pub unrouted: Arc<TrafficCounters>,
 }
@@ -139,6 +141,7 @@ impl TableCompiler {
             challenges: table.challenges,
             front: table.front,
             pages: table.pages,
+            is_ready: table.withdrawn.is_empty(),
             unrouted: self.counters(""),
         };
         for mut route in table.routes {

@@ -178,6 +178,7 @@ impl Master {
         tasks.spawn(route_certificates::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::volumes::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::leader::expiry_driver::run(cluster.clone(), shutdown.clone()));
+        tasks.spawn(master::leader::front_door_driver::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::leader::log_shipping::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(tree_store::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(load_copies::run(cluster.clone(), peers.clone(), data_dir.clone(), shutdown.clone()));

@@ -37,6 +37,8 @@ pub struct TestMachine {
     pub master: Option<Daemon>,
     /// Its agent, likewise.
     pub agent: Option<Daemon>,
+    /// Further arguments of its Engine, from the next restart on.
+    pub engine_args: Vec<String>,
     engine: Option<Daemon>,
     host: LightMachine,
 }
@@ -46,7 +48,16 @@ impl TestMachine {
         let name = network.name(node).to_owned();
         let disk = scratch.join("disks").join(&name);
         let host = LightMachine::new(network, node).with_disk(&disk, scratch)?;
-        Ok(Self { name, ip: node.ip(), disk, master: None, agent: None, engine: None, host })
+        Ok(Self {
+            name,
+            ip: node.ip(),
+            disk,
+            master: None,
+            agent: None,
+            engine_args: Vec::new(),
+            engine: None,
+            host,
+        })
     }
 
     /// Returns a command that runs a program on this machine.
@@ -77,8 +88,10 @@ impl TestMachine {
     }
 
     fn start_engine(&mut self) -> anyhow::Result<()> {
-        self.engine =
-            self.start("engine", self.command("dockerd").args(["--data-root", &format!("{DISK}/engine")]))?;
+        self.engine = self.start(
+            "engine",
+            self.command("dockerd").args(["--data-root", &format!("{DISK}/engine")]).args(&self.engine_args),
+        )?;
         Ok(())
     }
 
@@ -202,7 +215,8 @@ impl SeparateMachines {
         machine.agent = None;
         let mut command = machine.command(programs_dir()?.join("clusterctl"));
         add_agent_args(&mut command, "auto", &Path::new(DISK).join("agent"), machine.ip, &masters);
-        command.args(["--hostname", &machine.name, "--cpus", "8", "--mem", "8192"]);
+        command.args(["--hostname", &machine.name, "--cpus", "8"]);
+        command.args((!self.agent_args.iter().any(|arg| arg.starts_with("--mem="))).then_some("--mem=8192"));
         command.args(["--gc-disk-headroom", "0"]).args(&self.agent_args);
         machine.agent = machine.start("agent", &mut command)?;
         Ok(())

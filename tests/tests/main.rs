@@ -24,6 +24,7 @@ mod ingress;
 mod killed_cluster;
 mod load_history;
 mod log_archive;
+mod machines;
 mod masters_disk;
 mod masters_faults;
 mod membership;

@@ -310,7 +310,7 @@ impl AgentLoop {
         }
         let hollow = registry.get(RuntimeKind::Hollow).is_some();
         // After a boot the ingress serves its last table while the agent recovers its tasks and looks for a leader.
-        let ingress = IngressHandle::start(&options.ingress, disk.root());
+        let ingress = IngressHandle::start(&options.ingress, options.ip, disk.root());
         let end = CancellationToken::new();
         let choice = if hollow { ResolverChoice::Off } else { options.resolver };
         let standby =
@@ -740,6 +740,7 @@ fn agent_info(options: &AgentOptions, registry: &RuntimeRegistry, gpus: &[Device
     Ok(AgentInfo {
         key: None,
         architectures: architecture::of_machine(),
+        outside: crate::host::outside::access(options),
         hostname: options.hostname.clone().unwrap_or_else(|| options.ip.to_string()),
         ip: options.ip,
         capacity,

@@ -1,4 +1,4 @@
-//! Finds the network interface that has an address.
+//! Lists the network interfaces and their addresses.
 
 use std::ffi::CStr;
 use std::net::IpAddr;
@@ -9,21 +9,27 @@ pub(crate) fn with_address(ip: IpAddr) -> Option<String> {
     if ip.is_loopback() {
         return Some("lo".to_owned());
     }
+    addresses().into_iter().find(|(_, found)| *found == ip).map(|(name, _)| name)
+}
+
+/// Returns each address with the name of its interface. The primary address of an interface comes before its others.
+pub(super) fn addresses() -> Vec<(String, IpAddr)> {
     let mut list = std::ptr::null_mut();
     // SAFETY: the argument points to a pointer, which the call sets if it succeeds.
     if unsafe { libc::getifaddrs(&raw mut list) } != 0 {
-        return None;
+        return Vec::new();
     }
     // SAFETY: each pointer of the list is null, or valid until the list is freed.
     let entry_at = |pointer: *mut libc::ifaddrs| unsafe { pointer.as_ref() };
-    let mut entries = std::iter::successors(entry_at(list), |entry| entry_at(entry.ifa_next));
-    // SAFETY: the entry is one of `getifaddrs`.
-    let found = entries.find(|entry| unsafe { address_of(entry) } == Some(ip));
-    // SAFETY: the name of an entry ends with a NUL.
-    let name = found.map(|entry| unsafe { CStr::from_ptr(entry.ifa_name) }.to_string_lossy().into_owned());
+    let entries = std::iter::successors(entry_at(list), |entry| entry_at(entry.ifa_next));
+    // SAFETY: the entry is one of `getifaddrs`, whose name ends with a NUL.
+    let read = |entry: &libc::ifaddrs| unsafe {
+        Some((CStr::from_ptr(entry.ifa_name).to_string_lossy().into_owned(), address_of(entry)?))
+    };
+    let found = entries.filter_map(read).collect();
     // SAFETY: the list is that of `getifaddrs`, and is not used any more.
     unsafe { libc::freeifaddrs(list) };
-    name
+    found
 }
 
 /// Returns the IP address of an entry.

@@ -8,6 +8,8 @@ pub(crate) mod free_space;
 pub(crate) mod interface;
 pub(crate) mod listeners;
 pub mod machine;
+pub(crate) mod oom_scores;
+pub(crate) mod outside;
 pub(crate) mod port_ranges;
 pub(crate) mod programs;
 pub(crate) mod reserve_files;

@@ -10,6 +10,3 @@ pub mod process;
 pub mod shim;
 pub mod task_locks;
 pub mod task_meter;
-
-/// The `oom_score_adj` of best-effort tasks: the highest, so that the kernel kills them first.
-const BEST_EFFORT_OOM_SCORE: i64 = 1000;

@@ -115,6 +115,7 @@ async fn nothing_is_mounted_through_a_link() {
         let directory = tempfile::tempdir().unwrap();
         let spec = ProcessSpec {
             propagates_mounts: false,
+            oom_score: None,
             task: launch.task.clone(),
             command: vec!["true".to_owned()],
             env: launch.env.clone(),

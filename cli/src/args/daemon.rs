@@ -268,6 +268,9 @@ pub struct AgentArgs {
     /// IP address at which the tasks of this agent are reached.
     #[arg(long, value_name = "IP")]
     pub ip: IpAddr,
+    /// Address at which visitors reach this machine, as behind NAT. [default: its first public IPv4 and IPv6 address]
+    #[arg(long, value_name = "IP", value_delimiter = ',')]
+    pub public_ip: Vec<IpAddr>,
     /// Host name of this agent, shown as the host of its tasks.
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,

@@ -1,10 +1,10 @@
-//! Options of `init`, `join`, `upgrade` and `uninstall`.
+//! Options of `init`, `join`, `upgrade`, `uninstall` and `machines`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, value_parser};
+use clap::{Args, Subcommand, value_parser};
 use identity::JoinToken;
 
 use crate::host::ssh::SshAddress;
@@ -45,7 +45,7 @@ pub struct InitArgs {
     #[arg(long, requires = "restore", conflicts_with = "rehearse")]
     pub state_only: bool,
     /// Also run the load balancer, which serves the routes of all apps on ports 80 and 443 of this machine.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "no_ingress")]
     pub ingress: bool,
     /// Let all programs on the machines resolve the cluster's names, through systemd-resolved. Tasks always can.
     #[arg(long)]
@@ -80,7 +80,7 @@ pub struct JoinArgs {
     #[arg(long, value_name = "IP")]
     pub ip: Option<IpAddr>,
     /// Also run the load balancer, which serves the routes of all apps on ports 80 and 443 of this machine.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "no_ingress")]
     pub ingress: bool,
     /// Let all programs on the machines resolve the cluster's names, through systemd-resolved. Tasks always can.
     #[arg(long)]
@@ -113,8 +113,11 @@ pub struct SshInstallArgs {
     /// Over SSH: install Docker and nftables from the distribution where they are missing, without asking.
     #[arg(long)]
     pub install_docker: bool,
+    /// Over SSH: add the rules that ufw or firewalld needs, without asking.
+    #[arg(long)]
+    pub open_firewall: bool,
     /// Over SSH: don't run the load balancer, and leave ports 80 and 443 free.
-    #[arg(long, conflicts_with = "ingress")]
+    #[arg(long)]
     pub no_ingress: bool,
 }
 
@@ -161,9 +164,87 @@ pub struct UninstallArgs {
     /// Also delete their volumes, and the backups that upgrades have left.
     #[arg(long)]
     pub wipe: bool,
-    /// Don't drain them or tell the cluster, which then counts them as down.
+    /// Don't drain them or tell the cluster, which then counts them as down. A machine that is dead is removed from the cluster.
     #[arg(long)]
     pub force: bool,
+    /// Don't ask for confirmation.
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum MachinesVerb {
+    /// List machines with their roles and addresses (the default).
+    #[command(after_help = "Example:\n  clusterctl machines list --output json", alias = "ls")]
+    List,
+    /// Say what would keep serving, fail over or not fit if a machine were lost.
+    #[command(after_help = "Example:\n  clusterctl machines forecast\n  clusterctl machines forecast node-2")]
+    Forecast {
+        /// Its name. [default: each machine in turn]
+        machine: Option<String>,
+    },
+    /// Check over SSH that the machines reach each other, and will work after a reboot.
+    #[command(after_help = "\
+Example:
+  clusterctl machines check
+
+Tests the ports between all pairs, the cluster network, Docker, the clocks and the file system under
+the volumes. If ufw or firewalld is in the way, it prints the rules to add. These only ever allow more.")]
+    Check {
+        /// Add those rules, without asking.
+        #[arg(long)]
+        open_firewall: bool,
+    },
+    /// Put a new machine in the place of a living or a dead one.
+    #[command(after_help = "\
+Example:
+  clusterctl machines replace node-3 ssh://root@node-4
+  clusterctl machines replace node-3 ssh://root@node-4 --machine-is-off
+
+The new machine gets the old one's seat as a master, its role and its attributes. The rest is as for
+`machines remove`. Repeat the command after an interruption.")]
+    Replace {
+        #[command(flatten)]
+        old: RemoveMachineArgs,
+        /// The new machine.
+        #[arg(value_name = "ssh://HOST")]
+        new: SshAddress,
+        #[command(flatten)]
+        ssh: SshInstallArgs,
+    },
+    /// Take a living or a dead machine out of the cluster, with its agent and its master.
+    #[command(
+        alias = "rm",
+        after_help = "\
+Example:
+  clusterctl machines remove node-3
+
+The volumes and tasks of a living machine move to others, and Gantry is uninstalled from it. Those of
+a dead one fail over to their mirrors. The command returns when all volumes have a mirror again.
+Repeat it after an interruption."
+    )]
+    Remove(RemoveMachineArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct RemoveMachineArgs {
+    /// Name or address of the machine, as `clusterctl machines` shows it.
+    pub machine: String,
+    /// Confirm that a machine that does not respond is off, and stays off.
+    #[arg(long)]
+    pub machine_is_off: bool,
+    /// Give up the volumes that have no mirror and cannot move.
+    #[arg(long)]
+    pub wipe: bool,
+    /// Go on although the other machines lack the memory for its tasks.
+    #[arg(long)]
+    pub force: bool,
+    /// Time after the move of its volumes at which its remaining tasks, such as runs, are stopped.
+    #[arg(long, default_value = "5m", value_parser = super::duration, value_name = "TIME")]
+    pub deadline: Duration,
+    /// Maximum time to wait for its volumes, tasks and mirrors.
+    #[arg(long, default_value = "1h", value_parser = super::duration, value_name = "TIME")]
+    pub timeout: Duration,
     /// Don't ask for confirmation.
     #[arg(long, short)]
     pub yes: bool,

@@ -489,7 +489,7 @@ A master that lost its data directory joins again under its old name and replace
         #[command(subcommand)]
         verb: Option<NetworkVerb>,
     },
-    /// Trust a proxy in front of the load balancer, or put the web UI on a domain.
+    /// Trust a proxy in front of the load balancer, keep DNS records current, or put the web UI on a domain.
     #[command(after_help = "Example:\n  clusterctl ingress set --trusted-proxies 10.0.0.0/24")]
     Ingress {
         #[command(subcommand)]

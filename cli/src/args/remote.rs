@@ -46,10 +46,18 @@ pub enum RemoteVerb {
         #[arg(required = true, value_parser = port_pair, value_name = "[LOCAL:]PORT")]
         ports: Vec<(u16, u16)>,
     },
+    /// List machines, check them, replace or remove one, or see what the loss of one would do.
+    #[command(
+        after_help = "Example:\n  clusterctl machines\n  clusterctl machines replace node-3 ssh://root@node-4"
+    )]
+    Machines {
+        #[command(subcommand)]
+        verb: Option<super::machine::MachinesVerb>,
+    },
     /// Drain and reboot machines over SSH, one at a time.
     #[command(
         after_help = "Example:\n  clusterctl reboot\n  clusterctl reboot node-2 --yes\n\nHalts at the first machine \
-                            that does not drain or return in time. Runs `clusterctl rebalance` at the end."
+                            that does not drain or return in time, and continues there when you repeat it. Runs `clusterctl rebalance` at the end."
     )]
     Reboot(RebootArgs),
     /// Spread tasks over the agents again, with rolling restarts.
@@ -72,6 +80,9 @@ pub struct RebootArgs {
     /// Maximum time for each step: the drain, the boot, and the recovery of apps.
     #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
     pub timeout: Duration,
+    /// Time that balancers and DNS get to notice that a machine's load balancer is withdrawn, and that it is back.
+    #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
+    pub withdraw_time: Duration,
     /// Also stop runs, and an app's last task if it finds no other agent.
     #[arg(long)]
     pub force: bool,

@@ -43,6 +43,9 @@ Example:
         /// Serve the web UI and the API under this host name.
         #[arg(long, value_name = "HOST")]
         api_host: Option<String>,
+        /// Run this job with the addresses of the ready ingresses, whenever they change.
+        #[arg(long, value_name = "JOB")]
+        hook_job: Option<String>,
     },
 }
 

@@ -16,8 +16,8 @@ const READ_ADDRESSES: &str =
     r"cat /etc/gantry/master.conf /etc/gantry/agent.conf 2>/dev/null | grep -E '^ *(http|ip) *=' || true";
 
 /// Adds machines to a context, which is created if necessary and becomes the current one. It gets an admin token unless its own
-/// is valid.
-pub async fn add_machines(name: &str, machines: &[String]) -> anyhow::Result<()> {
+/// is valid. The cluster learns their addresses, in place of others if they were `just_installed`.
+pub async fn add_machines(name: &str, machines: &[String], just_installed: bool) -> anyhow::Result<()> {
     check_name(name)?;
     let saved = find(name)?;
     ensure!(
@@ -58,7 +58,9 @@ pub async fn add_machines(name: &str, machines: &[String]) -> anyhow::Result<()>
             }
         }
     }
-    Saved::update(|saved| saved.put(context))
+    Saved::update(|saved| saved.put(context.clone()))?;
+    super::record_addresses(&context, if just_installed { machines } else { &[] }).await;
+    Ok(())
 }
 
 /// Returns the address of a machine and that of its API, from lines of its settings files.

@@ -1,6 +1,7 @@
 //! Contexts: saved clusters, each with its addresses, its CA and a token, and which of them a command uses.
 
 mod adopt;
+mod follow;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +20,7 @@ use identity::tls::anonymous_client_config;
 use serde::{Deserialize, Serialize};
 
 pub use self::adopt::add_machines;
+pub use self::follow::{follow, follow_active, machine_list, record_addresses};
 use crate::args::{ClientArgs, DEFAULT_MASTER};
 use crate::host::ssh::SshAddress;
 

@@ -43,6 +43,9 @@ pub async fn run(args: AgentArgs) -> anyhow::Result<ExitCode> {
     if let Some(count) = count {
         check_open_files_limit(count)?;
     }
+    if count.is_none() {
+        agent::protect_agent();
+    }
     let mut stop = StopSignals::listen()?;
     let preparing = async {
         super::wait_for_disk(&args.data_dir).await;
@@ -121,6 +124,7 @@ pub fn check(args: AgentArgs) -> anyhow::Result<()> {
 fn options(args: AgentArgs, masters: Vec<SocketAddr>) -> anyhow::Result<AgentOptions> {
     Ok(AgentOptions {
         ingress: super::ingress_flags::of_agent(&args)?,
+        public_ips: args.public_ip,
         hostname: args.hostname,
         ports: args.ports.as_deref().map(agent::options::parse_ports).transpose().context("--ports")?,
         fixed_ports: agent::options::parse_ports(&args.fixed_ports).context("--fixed-ports")?,

@@ -3,10 +3,27 @@ setting() { sed -n "s/^[[:space:]]*$2[[:space:]]*=[[:space:]\"]*\([^[:space:]\"]
 [ ! -d "$1" ] || flock "$1" true
 echo "hostname $(uname -n)"
 echo "arch $(uname -m)"
+sed -n 's/^ID_LIKE="\{0,1\}\([^"]*\).*/system \1/p; s/^ID="\{0,1\}\([^"]*\).*/system \1/p' /etc/os-release 2>/dev/null || true
 for tool in docker nft ip ss sha256sum; do command -v $tool >/dev/null || echo "lacks $tool"; done
 [ -d /run/systemd/system ] || echo "lacks systemd"
 systemctl --quiet is-active systemd-resolved 2>/dev/null || echo "lacks systemd-resolved"
-timeout 60 docker version >/dev/null 2>&1 || echo "docker-stopped"
+if version=$(timeout 60 docker version --format '{{.Server.Version}}' 2>/dev/null); then echo "docker $version"; else echo "docker-stopped"; fi
+[ ! -e /var/snap/docker/current ] || echo "docker-snap"
+# The agent's service wants Docker's since 0.6.
+if systemctl cat docker.service >/dev/null 2>&1 && ! systemctl --quiet is-enabled docker.service; then
+    systemctl show -p Wants gantry-agent 2>/dev/null | grep -q docker.service || echo "docker-not-at-boot"
+fi
+if LC_ALL=C ufw status 2>/dev/null | grep -q '^Status: active'; then
+    echo "firewall ufw"
+    LC_ALL=C ufw status | awk '/ALLOW +Anywhere/ { print "allowed " $1 }'
+elif firewall-cmd --state >/dev/null 2>&1; then
+    echo "firewall firewalld $(firewall-cmd --zone=trusted --query-interface=gantry-wg 2>/dev/null)"
+    for port in $(firewall-cmd --list-ports); do echo "allowed $port"; done
+fi
+sshd -T 2>/dev/null | sed -n 's/^port /ssh-port /p'
+data=$([ ! -e /etc/gantry/agent.conf ] || setting agent data-dir); data=${data:-/var/lib/gantry-agent}/volumes
+while [ ! -e "$data" ]; do data=$(dirname "$data"); done
+echo "volumes-on $(df --output=fstype "$data" 2>/dev/null | tail -n 1)"
 ip -o address show scope global up 2>/dev/null | while read -r _ link _ address _; do
     case $link in docker* | br-* | gantry* | virbr* | cni* | lo) ;; *) echo "address ${address%/*}" ;; esac
 done
@@ -21,6 +38,7 @@ fi
 if [ -e /etc/gantry/agent.conf ]; then
     echo "agent $(setting agent ip)"
     echo "contact $(setting agent masters)"
+    echo "transfer-port $(setting agent transfer-port)"
 elif [ -e /var/lib/gantry-agent/identity.json ]; then
     echo "old-data /var/lib/gantry-agent"
 fi

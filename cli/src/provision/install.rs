@@ -7,6 +7,8 @@ use anyhow::{Context, anyhow, ensure};
 use api::NewJoinToken;
 
 use super::binary::{Binary, OWN_VERSION};
+use super::check::{self, AGENT_PORTS, Node, Obstacles};
+use super::cluster::{current_context, runtime};
 use super::layout::address_choices;
 use super::machine::{Machine, for_each, retry};
 use super::upgrade_plan::{ClusterView, Service};
@@ -19,8 +21,7 @@ use crate::output::terminal;
 
 /// Beside the cluster's other ports, and not one that Compose projects publish.
 const HTTP_PORT: u16 = 5051;
-/// Machines get a master until the cluster has so many.
-const MASTERS: usize = 3;
+pub const MASTERS: usize = 3;
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const INCOMPLETE: &str = "the installation is incomplete, and the same command continues it";
 
@@ -29,11 +30,19 @@ const INSTALL: &str = r#"umask 022; settings=$(cat); file=/etc/gantry/$1.conf; [
 trap '[ -e "$file" ] || [ ! -e "$file.old" ] || mv "$file.old" "$file"; rm -f "$file.old"' EXIT
 echo "$settings" | clusterctl install "$@" --settings - --no-start >/dev/null
 systemctl daemon-reload; systemctl --quiet enable "gantry-$1"; systemctl restart "gantry-$1""#;
-/// Prints those pairs of address and port that can't be reached. A refusal shows that packets get there and back.
-const UNREACHABLE: &str = r#"command -v bash >/dev/null || exit 0
-while [ $# -gt 0 ]; do
-(error=$(LC_ALL=C timeout 10 bash -c ': </dev/tcp/$0/$1' "$1" "$2" 2>&1) || echo "$error" | grep -q refused || echo "$1 port $2") &
-shift 2; done; wait"#;
+
+/// What a person has asked of new machines.
+pub struct Wishes<'a> {
+    /// Machines get a master until the cluster has so many.
+    pub masters: usize,
+    /// An address that one of the machines must use.
+    pub ip: Option<IpAddr>,
+    pub ports: &'a MachineMasterArgs,
+    pub options: &'a SshInstallArgs,
+    pub host_dns: bool,
+    /// Further options of their agents.
+    pub agent: Vec<String>,
+}
 
 /// What `init` and `join` have in common.
 struct Installation<'a> {
@@ -42,12 +51,9 @@ struct Installation<'a> {
     /// The cluster so far.
     view: ClusterView,
     machines: &'a [Machine],
-    wanted_masters: usize,
-    /// An address that one of the machines must use.
-    ip: Option<IpAddr>,
-    ports: &'a MachineMasterArgs,
-    options: &'a SshInstallArgs,
-    host_dns: bool,
+    /// The members that SSH reaches, besides these.
+    others: &'a [Machine],
+    wishes: Wishes<'a>,
 }
 
 /// A machine with its place in the cluster.
@@ -73,19 +79,21 @@ pub fn init(client: &ClientArgs, args: &InitArgs) -> anyhow::Result<()> {
     );
     // The agent is installed once the master works.
     let view = if first.facts.agent.is_some() { first.view()? } else { ClusterView::default() };
-    let installation = Installation {
-        first,
-        view,
-        machines: &machines,
-        wanted_masters: MASTERS,
+    let wishes = Wishes {
+        masters: MASTERS,
         ip: args.ip,
         ports: &args.master,
         options: &args.ssh,
         host_dns: args.host_dns,
+        agent: Vec::new(),
     };
-    installation.run(&name, &args.machines)?;
+    let installation = Installation { first, view, machines: &machines, others: &[], wishes };
+    installation.run(&name, || Ok(()))?;
     first.report("enabling the cluster network");
-    first.clusterctl(&["network", "enable"]).context(INCOMPLETE)?;
+    // With JSON it leaves the test of the tunnels to what follows.
+    first.clusterctl(&["-o", "json", "network", "enable"]).context(INCOMPLETE)?;
+    installation.verify()?;
+    advise_on_masters(&first.view()?, &machines);
     terminal::announce(&format!(
         "\nThe cluster is ready, and {name} is your current context. Open ports 80 and 443 to your users.\n\n  \
          clusterctl compose up               deploys a project\n  \
@@ -107,54 +115,110 @@ pub fn join(client: &ClientArgs, args: &JoinArgs) -> anyhow::Result<()> {
         addresses.len() == args.targets.len() && args.token.is_none() && args.master.name.is_none(),
         "with ssh://, the context names the cluster: leave out its address, --token and --name"
     );
-    let context = contexts::selected(client)?
+    let context = current_context(client)?
         .context("there is no context to join: add one with `clusterctl context add NAME ssh://HOST`")?;
-    let (first, view) = Machine::find_master(&addresses_in(&context))
-        .with_context(|| format!("no master of {} responds over SSH", context.name))?;
-    let installation = Installation {
-        first: &first,
-        view,
-        machines: &Machine::inspect_all(&addresses)?,
-        wanted_masters: if args.agent_only { 0 } else { MASTERS },
+    let masters = if args.agent_only { 0 } else { MASTERS };
+    let wishes = Wishes {
+        masters,
         ip: args.ip,
         ports: &args.master,
         options: &args.ssh,
         host_dns: args.host_dns,
+        agent: Vec::new(),
     };
-    installation.run(&context.name, &addresses)
+    let machines = Machine::inspect_all(&addresses)?;
+    let view = add_to(&context.name, &addresses_in(&context), &machines, wishes, || Ok(()))?;
+    advise_on_masters(&view, if args.agent_only { &[] } else { &machines });
+    Ok(())
+}
+
+/// Installs machines for the cluster that has these `members`, and returns it as it is then. `on_checked` runs once they have passed
+/// their checks, and all questions are answered.
+pub fn add_to(
+    context: &str,
+    members: &[SshAddress],
+    machines: &[Machine],
+    wishes: Wishes<'_>,
+    on_checked: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<ClusterView> {
+    let (first, view) =
+        Machine::find_master(members).with_context(|| format!("no master of {context} responds over SSH"))?;
+    let is_other = |ssh: &&SshAddress| machines.iter().all(|machine| machine.ssh != **ssh);
+    let inspect =
+        |ssh: &SshAddress| if *ssh == first.ssh { Some(first.clone()) } else { Machine::inspect(ssh).ok() };
+    let others = Vec::from_iter(members.iter().filter(is_other).filter_map(inspect));
+    let installation = Installation { first: &first, view, machines, others: &others, wishes };
+    installation.run(context, on_checked)?;
+    installation.verify()?;
+    first.view()
+}
+
+/// Says what it takes to have three masters that respond.
+fn advise_on_masters(view: &ClusterView, new: &[Machine]) {
+    let dead = view.masters.iter().find(|master| master.reachable == Some(false));
+    let spare = new.iter().find(|machine| {
+        view.masters.iter().all(|master| master.name.as_ref() != Some(&machine.facts.hostname))
+    });
+    if let Some((dead, spare)) = dead
+        .and_then(|master| master.rpc.as_ref()?.parse::<SocketAddr>().ok().zip(master.name.as_ref()))
+        .zip(spare)
+    {
+        terminal::announce(&terminal::printable(&format!(
+            "The master {} does not respond. If it is gone for good, give its seat to {}: clusterctl machines replace {} {}",
+            dead.1,
+            spare.facts.hostname,
+            dead.0.ip(),
+            spare.ssh
+        )));
+    } else if view.masters.len() == 2 {
+        terminal::announce(
+            "With two masters, the cluster needs both. Add a third: clusterctl join ssh://HOST",
+        );
+    }
 }
 
 impl Installation<'_> {
-    fn run(&self, context: &str, addresses: &[SshAddress]) -> anyhow::Result<()> {
-        let members = self.check().context("nothing was changed")?;
+    fn run(&self, context: &str, on_checked: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let (members, obstacles) = self.check().context("nothing was changed")?;
+        let nodes = self.nodes(&members);
+        check::clear(&nodes, obstacles, self.wishes.options.open_firewall, || check::probe(&nodes))
+            .context("nothing was installed")?;
         for Member { machine, ip, has_master } in &members {
             machine.report(&format!("{} at {ip}", if *has_master { "master and agent" } else { "agent" }));
         }
-        self.prepare()?;
+        self.prepare(on_checked)?;
         members.iter().try_for_each(|member| self.add(member)).context(INCOMPLETE)?;
-        if self.first.view().context(INCOMPLETE)?.masters.len() == 2 {
-            terminal::announce(
-                "With two masters, the cluster needs both. Add a third: clusterctl join ssh://HOST",
-            );
-        }
-        let addresses: Vec<_> = addresses.iter().map(SshAddress::to_string).collect();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(contexts::add_machines(context, &addresses)).context(INCOMPLETE)
+        let addresses: Vec<_> = self.machines.iter().map(|machine| machine.ssh.to_string()).collect();
+        runtime()?.block_on(contexts::add_machines(context, &addresses, true)).context(INCOMPLETE)
+    }
+
+    /// Checks the machines again, now that their services listen.
+    fn verify(&self) -> anyhow::Result<()> {
+        let checking = || {
+            let inspect = |all: &[Machine]| {
+                all.iter().map(|machine| Machine::inspect(&machine.ssh)).collect::<anyhow::Result<Vec<_>>>()
+            };
+            let (machines, others) = (inspect(self.machines)?, inspect(self.others)?);
+            check::check_cluster(self.first, &machines, &others, self.wishes.options.open_firewall)?;
+            machines.iter().for_each(|machine| machine.report("ready"));
+            anyhow::Ok(())
+        };
+        checking().context("Gantry is installed, but not ready; the same command checks it again")
     }
 
     fn http_port(&self) -> u16 {
-        self.ports.http_port.unwrap_or(HTTP_PORT)
+        self.wishes.ports.http_port.unwrap_or(HTTP_PORT)
     }
 
-    fn check(&self) -> anyhow::Result<Vec<Member<'_>>> {
+    fn check(&self) -> anyhow::Result<(Vec<Member<'_>>, Obstacles)> {
         ensure!(
             self.first.facts.switched.is_empty(),
             "an upgrade is in progress: finish it with `clusterctl upgrade`, or roll it back"
         );
         for_each(self.machines, |machine| self.check_machine(machine))?;
-        let members = self.choose_addresses()?;
+        let (members, obstacles) = self.choose_addresses()?;
         for_each(&members, |member| self.check_ports(member))?;
-        Ok(members)
+        Ok((members, obstacles))
     }
 
     fn check_machine(&self, Machine { ssh, facts }: &Machine) -> anyhow::Result<()> {
@@ -175,7 +239,7 @@ impl Installation<'_> {
         if facts.is_packaged && facts.version.as_deref() != Some(self.version()) {
             problems.push(format!("its Gantry package must have the version {}", self.version()));
         }
-        if self.host_dns && facts.lacks("systemd-resolved") {
+        if self.wishes.host_dns && facts.lacks("systemd-resolved") {
             problems.push("--host-dns needs systemd-resolved, which does not run".to_owned());
         }
         ensure!(problems.is_empty(), "{ssh}: {}", problems.join("; "));
@@ -184,14 +248,15 @@ impl Installation<'_> {
 
     fn check_ports(&self, Member { machine, ip, has_master }: &Member<'_>) -> anyhow::Result<()> {
         let Machine { ssh, facts } = machine;
-        let MachineMasterArgs { rpc_port, dns_port, .. } = *self.ports;
+        let MachineMasterArgs { rpc_port, dns_port, .. } = *self.wishes.ports;
         let ports = [("--http-port", self.http_port()), ("--rpc-port", rpc_port), ("--dns-port", dns_port)];
         for (option, port) in ports.into_iter().filter(|_| *has_master && facts.master.is_none()) {
             let is_free = !facts.is_port_taken(Some(*ip), port)
                 && ports.iter().filter(|other| other.1 == port).count() == 1;
             ensure!(is_free, "{ssh}: port {port} is in use: choose another with {option}");
         }
-        for port in [80, 443].into_iter().filter(|_| !self.options.no_ingress && facts.agent.is_none()) {
+        for port in [80, 443].into_iter().filter(|_| !self.wishes.options.no_ingress && facts.agent.is_none())
+        {
             ensure!(
                 !facts.is_port_taken(None, port),
                 "{ssh}: port {port} is in use: free it, or add --no-ingress"
@@ -200,54 +265,53 @@ impl Installation<'_> {
         Ok(())
     }
 
-    /// Takes the first network on which every machine reaches every master.
-    fn choose_addresses(&self) -> anyhow::Result<Vec<Member<'_>>> {
+    /// Takes the first network on which all machines reach each other, or else the first of all.
+    fn choose_addresses(&self) -> anyhow::Result<(Vec<Member<'_>>, Obstacles)> {
         let is_joining = self.first.ssh != self.machines[0].ssh;
         let all = is_joining.then_some(self.first).into_iter().chain(self.machines);
         let choices = address_choices(&all.map(|machine| &machine.facts).collect::<Vec<_>>());
-        let mut failure = None;
-        for ips in choices.iter().filter(|ips| self.ip.is_none_or(|ip| ips.contains(&ip))) {
+        let mut blocked = None;
+        for ips in choices.iter().filter(|ips| self.wishes.ip.is_none_or(|ip| ips.contains(&ip))) {
             let members = self.members(&ips[usize::from(is_joining)..]);
-            match self.check_network(&members) {
-                Ok(()) => return Ok(members),
-                Err(error) => failure = failure.or(Some(error)),
+            match check::probe(&self.nodes(&members))? {
+                obstacles if obstacles.is_empty() => return Ok((members, obstacles)),
+                obstacles => blocked = blocked.or(Some((members, obstacles))),
             }
         }
-        let with = self.ip.map(|ip| format!(" that includes {ip}")).unwrap_or_default();
-        Err(failure.unwrap_or_else(|| anyhow!("the machines share no network{with}")))
+        let with = self.wishes.ip.map(|ip| format!(" that includes {ip}")).unwrap_or_default();
+        blocked.ok_or_else(|| anyhow!("the machines share no network{with}"))
     }
 
     fn members(&self, ips: &[IpAddr]) -> Vec<Member<'_>> {
         let mut masters = self.view.masters.len();
         let members = self.machines.iter().zip(ips).map(|(machine, ip)| {
-            let facts = &machine.facts;
-            let has_master = facts.master.is_some() || facts.agent.is_none() && masters < self.wanted_masters;
-            masters += usize::from(has_master && self.view.master_of(facts).is_none());
+            let has_master = machine.facts.master.is_some() || masters < self.wishes.masters;
+            masters += usize::from(has_master && self.view.master_of(&machine.facts).is_none());
             Member { machine, ip: *ip, has_master }
         });
         members.collect()
     }
 
-    fn check_network(&self, members: &[Member<'_>]) -> anyhow::Result<()> {
-        let running = self.view.masters.iter().filter(|master| master.reachable == Some(true));
-        let mut targets: Vec<SocketAddr> =
-            running.filter_map(|master| master.rpc.as_ref()?.parse().ok()).collect();
-        for member in members.iter().filter(|member| member.has_master) {
-            targets
-                .extend([self.ports.rpc_port, self.http_port()].map(|port| SocketAddr::new(member.ip, port)));
+    /// Returns the cluster as it will be.
+    fn nodes<'m>(&'m self, members: &[Member<'m>]) -> Vec<Node<'m>> {
+        let mut nodes = check::nodes(&self.view, self.machines, self.others);
+        for Member { machine, ip, has_master } in members {
+            let of_master = [self.wishes.ports.rpc_port, self.http_port(), self.wishes.ports.dns_port];
+            let is_new = *has_master && machine.facts.master.is_none();
+            let tcp = of_master.into_iter().filter(|_| is_new);
+            match nodes.iter_mut().find(|node| node.ip == *ip) {
+                Some(node) => node.tcp.extend(tcp),
+                None => nodes.push(Node {
+                    machine: Some(machine),
+                    ip: *ip,
+                    tcp: tcp.chain(AGENT_PORTS).collect(),
+                    dns: None,
+                    has_ingress: !self.wishes.options.no_ingress,
+                    is_examined: true,
+                }),
+            }
         }
-        let words: Vec<_> =
-            targets.iter().flat_map(|at| [at.ip().to_string(), at.port().to_string()]).collect();
-        let others = self.machines.iter().filter(|machine| machine.ssh != self.first.ssh);
-        for_each(&others.chain([self.first]).collect::<Vec<_>>(), |Machine { ssh, .. }| {
-            let closed = ssh.run(UNREACHABLE, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
-            ensure!(
-                closed.is_empty(),
-                "{ssh} cannot reach {}: check the firewall",
-                closed.trim().replace('\n', ", ")
-            );
-            Ok(())
-        })
+        nodes
     }
 
     /// Returns the version of the cluster. Its leader would refuse a newer agent.
@@ -256,13 +320,14 @@ impl Installation<'_> {
     }
 
     /// Gives the machines the programs that they lack.
-    fn prepare(&self) -> anyhow::Result<()> {
+    fn prepare(&self, on_checked: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
         let needs_binary = |machine: &&Machine| !machine.facts.is_installed() && !machine.facts.is_packaged;
         let bare: Vec<_> = self.machines.iter().filter(needs_binary).collect();
-        let binaries = Binary::for_machines(bare.clone(), self.options.binary.as_deref(), self.version())?;
+        let binaries =
+            Binary::for_machines(bare.clone(), self.wishes.options.binary.as_deref(), self.version())?;
         let needs_packages = |machine: &&Machine| machine.facts.lacks("docker") || machine.facts.lacks("nft");
         let lacking: Vec<_> = self.machines.iter().filter(needs_packages).collect();
-        if !lacking.is_empty() && !self.options.install_docker {
+        if !lacking.is_empty() && !self.wishes.options.install_docker {
             let names: Vec<_> = lacking.iter().map(|machine| machine.facts.hostname.as_str()).collect();
             let question = format!(
                 "Docker or nftables is missing on {}. Install the distribution's packages?",
@@ -270,6 +335,7 @@ impl Installation<'_> {
             );
             require_consent(&question, "--install-docker")?;
         }
+        on_checked()?;
         for_each(&bare, |machine| {
             let version = binaries[&machine.facts.arch].upload(machine, "/usr/local/bin/clusterctl")?;
             let fits = version == self.version() || !self.first.facts.is_installed();
@@ -288,9 +354,11 @@ impl Installation<'_> {
         let Member { machine, ip, has_master } = *member;
         let name = &machine.facts.hostname;
         let mut master = vec![format!("--name={name}"), "--tls=require".to_owned()];
-        for (option, port) in
-            [("http", self.http_port()), ("rpc", self.ports.rpc_port), ("dns", self.ports.dns_port)]
-        {
+        for (option, port) in [
+            ("http", self.http_port()),
+            ("rpc", self.wishes.ports.rpc_port),
+            ("dns", self.wishes.ports.dns_port),
+        ] {
             master.push(format!("--{option}={}", SocketAddr::new(ip, port)));
         }
         if self.view.masters.is_empty() && machine.ssh == self.first.ssh {
@@ -303,12 +371,12 @@ impl Installation<'_> {
             self.enroll(member, Service::Master, &master)?;
         }
         let mut agent = vec![format!("--ip={ip}"), format!("--hostname={name}")];
-        agent.extend((!self.options.no_ingress).then(|| "--ingress".to_owned()));
+        agent.extend((!self.wishes.options.no_ingress).then(|| "--ingress".to_owned()));
+        agent.extend_from_slice(&self.wishes.agent);
         self.enroll(member, Service::Agent, &agent)?;
-        if self.host_dns {
+        if self.wishes.host_dns {
             machine.report(machine.ssh.run("clusterctl install host-dns", &[])?.trim());
         }
-        machine.report("ready");
         Ok(())
     }
 

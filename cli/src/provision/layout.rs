@@ -5,8 +5,20 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use spec::wire::is_public_ip;
+
 /// The masters ignore a clock that differs by more.
 const MAX_CLOCK_SKEW_SECONDS: u64 = 60;
+
+/// How Red Hat's relatives get Docker, which their own repositories lack.
+const DOCKER_REPOSITORY: &str = "curl -fsSLo /etc/yum.repos.d/docker-ce.repo https://download.docker.com/linux/rhel/docker-ce.repo && \
+                                 dnf install -y docker-ce && systemctl enable --now docker";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Firewall {
+    Ufw,
+    Firewalld { trusts_tunnel: bool },
+}
 
 /// What `facts.sh` has found on a machine.
 #[derive(Debug, Clone, Default)]
@@ -16,7 +28,18 @@ pub struct Facts {
     /// Seconds that its clock is ahead of the client's.
     pub clock_offset: i64,
     pub missing_tools: Vec<String>,
+    /// The distribution, and those that it is like.
+    pub systems: Vec<String>,
     pub is_docker_stopped: bool,
+    pub is_docker_a_snap: bool,
+    pub docker_major: Option<u32>,
+    pub misses_docker_at_boot: bool,
+    pub firewall: Option<Firewall>,
+    /// Those that the firewall opens to all, such as `8080/tcp`.
+    pub allowed_ports: Vec<String>,
+    pub ssh_ports: Vec<u16>,
+    pub volumes_file_system: String,
+    pub transfer_port: Option<u16>,
     pub addresses: Vec<IpAddr>,
     /// Ports in use, with their address unless that is a wildcard.
     pub listeners: Vec<(Option<IpAddr>, u16)>,
@@ -56,6 +79,18 @@ impl Facts {
                 "time" => facts.clock_offset = value.parse().unwrap_or(now).saturating_sub(now),
                 "lacks" => facts.missing_tools.push(text),
                 "docker-stopped" => facts.is_docker_stopped = true,
+                "system" => facts.systems.extend(value.split(' ').map(str::to_owned)),
+                "docker" => facts.docker_major = value.split('.').next().and_then(|major| major.parse().ok()),
+                "docker-snap" => facts.is_docker_a_snap = true,
+                "docker-not-at-boot" => facts.misses_docker_at_boot = true,
+                "firewall" if value == "ufw" => facts.firewall = Some(Firewall::Ufw),
+                "firewall" => {
+                    facts.firewall = Some(Firewall::Firewalld { trusts_tunnel: value.ends_with("yes") })
+                }
+                "allowed" => facts.allowed_ports.extend(allowed_ports(value)),
+                "ssh-port" => facts.ssh_ports.extend(value.parse::<u16>()),
+                "volumes-on" => facts.volumes_file_system = text,
+                "transfer-port" => facts.transfer_port = value.parse().ok(),
                 "address" => facts.addresses.extend(value.parse::<IpAddr>()),
                 "listener" => facts.listeners.extend(listener(value)),
                 "master" => facts.master = Some(text),
@@ -91,6 +126,17 @@ impl Facts {
         if self.is_docker_stopped && !self.lacks("docker") {
             problems.push("Docker does not respond: run `systemctl enable --now docker`".to_owned());
         }
+        if self.is_docker_a_snap {
+            problems.push(
+                "Docker's snap cannot mount the agent's directories: run `snap remove docker`, and use the package docker.io".to_owned(),
+            );
+        }
+        if self.lacks("docker") && self.systems.iter().any(|system| ["rhel", "centos"].contains(&&**system)) {
+            problems.push(format!("its distribution has no Docker: run `{DOCKER_REPOSITORY}` there"));
+        }
+        if ["tmpfs", "ramfs"].contains(&&*self.volumes_file_system) {
+            problems.push("its volumes would be kept in memory: mount a disk at /var/lib".to_owned());
+        }
         let skew = self.clock_offset.abs_diff(first.clock_offset);
         if skew > MAX_CLOCK_SKEW_SECONDS {
             problems
@@ -116,6 +162,16 @@ impl Facts {
     }
 }
 
+/// Reads a rule such as `80,443/tcp`, or `53` for both protocols.
+fn allowed_ports(rule: &str) -> Vec<String> {
+    let (ports, protocols) =
+        rule.split_once('/').map_or((rule, vec!["tcp", "udp"]), |(ports, protocol)| (ports, vec![protocol]));
+    ports
+        .split(',')
+        .flat_map(|port| protocols.iter().map(move |protocol| format!("{port}/{protocol}")))
+        .collect()
+}
+
 /// Reads an address of `ss`, such as `*:80`, `[::]:80` or `127.0.0.53%lo:53`.
 fn listener(text: &str) -> Option<(Option<IpAddr>, u16)> {
     let (host, port) = text.rsplit_once(':')?;
@@ -130,11 +186,7 @@ pub fn address_choices(machines: &[&Facts]) -> Vec<Vec<IpAddr>> {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().to_bits(),
         IpAddr::V6(ip) => ip.to_bits(),
     };
-    let is_public = |ip: &IpAddr| match ip {
-        // 100.64.0.0/10 is the range of VPNs such as Tailscale.
-        IpAddr::V4(ip) => !ip.is_private() && !matches!(ip.octets(), [100, 64..128, ..]),
-        IpAddr::V6(ip) => !ip.is_unique_local(),
-    };
+    let is_public = |ip: &IpAddr| is_public_ip(*ip);
     let choice = |start: IpAddr| {
         let nearest = machines.iter().map(|machine| {
             let family = machine.usable_addresses().into_iter().filter(|ip| ip.is_ipv4() == start.is_ipv4());

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use api::{AgentDetails, MasterList};
 
 use super::layout::Facts;
-use super::upgrade_plan::ClusterView;
+use super::upgrade_plan::{ClusterView, Wellbeing};
 use crate::host::ssh::SshAddress;
 use crate::output::terminal;
 
@@ -56,6 +56,14 @@ impl Machine {
         let MasterList { masters, .. } = serde_json::from_str(&self.clusterctl(&["-o", "json", "masters"])?)?;
         let agents: Vec<AgentDetails> = serde_json::from_str(&self.clusterctl(&["-o", "json", "agents"])?)?;
         Ok(ClusterView { masters, agents })
+    }
+
+    pub fn wellbeing(&self) -> anyhow::Result<Wellbeing> {
+        let status = serde_json::from_str(&self.clusterctl(&["-o", "json", "status"])?)?;
+        Ok(Wellbeing {
+            status,
+            volumes: serde_json::from_str(&self.clusterctl(&["-o", "json", "volumes"])?)?,
+        })
     }
 }
 

@@ -1,12 +1,16 @@
-//! Installs, upgrades and removes Gantry on other machines, over SSH.
+//! Installs, checks, upgrades, replaces and removes Gantry on other machines, over SSH.
 //!
 //! The client keeps no record of its progress. Each run reads the machines ([`machine`]) and decides what is left ([`layout`],
 //! [`upgrade_plan`]), and every step can be repeated, so the same command continues after an interruption.
 
 mod binary;
+mod check;
+mod cluster;
+mod firewall;
 mod install;
 mod layout;
 mod machine;
+mod removal;
 #[cfg(test)]
 mod tests;
 mod uninstall;
@@ -18,6 +22,8 @@ use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 
+use crate::args::machine::MachinesVerb;
+use crate::args::remote::RemoteVerb;
 use crate::args::{ClientArgs, Verb};
 use crate::contexts::Context;
 use crate::host::ssh::SshAddress;
@@ -28,6 +34,9 @@ pub fn handles(verb: &Verb) -> bool {
     match verb {
         Verb::Init(args) => !args.machines.is_empty(),
         Verb::Join(args) => !args.machines().is_empty(),
+        Verb::Remote(RemoteVerb::Machines { verb }) => {
+            !matches!(verb, None | Some(MachinesVerb::List | MachinesVerb::Forecast { .. }))
+        }
         _ => matches!(verb, Verb::Upgrade(_) | Verb::Uninstall(_)),
     }
 }
@@ -38,6 +47,15 @@ pub fn run(client: &ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Join(args) => install::join(client, &args)?,
         Verb::Upgrade(args) => upgrade::run(client, &args)?,
         Verb::Uninstall(args) => uninstall::run(client, &args)?,
+        Verb::Remote(RemoteVerb::Machines { verb: Some(MachinesVerb::Check { open_firewall }) }) => {
+            check::run(client, open_firewall)?
+        }
+        Verb::Remote(RemoteVerb::Machines { verb: Some(MachinesVerb::Remove(args)) }) => {
+            removal::remove(client, &args)?
+        }
+        Verb::Remote(RemoteVerb::Machines { verb: Some(MachinesVerb::Replace { old, new, ssh }) }) => {
+            removal::replace(client, &old, &new, &ssh)?;
+        }
         _ => bail!("this verb changes no machine"),
     }
     Ok(ExitCode::SUCCESS)
@@ -46,6 +64,8 @@ pub fn run(client: &ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
 fn addresses_in(context: &Context) -> Vec<SshAddress> {
     context.machines.iter().filter_map(|machine| machine.ssh.parse().ok()).collect()
 }
+
+const NEEDS_ROOT: &str = "this needs an administrator's context, with root on the machines: clusterctl context add NAME ssh://root@HOST";
 
 /// Fails unless a person agrees. Scripts agree with `flag`.
 fn require_consent(question: &str, flag: &str) -> anyhow::Result<()> {

@@ -2,11 +2,18 @@
 need() { command -v "$1" >/dev/null || echo "$2"; }
 # A package manager that writes to a cut connection would die halfway.
 quietly() { output=$("$@" 2>&1) || { echo "$output" >&2; exit 1; }; }
-# shellcheck disable=SC2046 # `need` prints one word or none.
+# shellcheck disable=SC2046 # `need` prints words or none.
 if command -v apt-get >/dev/null; then
     export DEBIAN_FRONTEND=noninteractive
-    quietly apt-get update
-    quietly apt-get install -y -o DPkg::Lock::Timeout=300 $(need docker docker.io) $(need nft nftables)
+    # A new machine may be updating its lists itself, and apt has no timeout for their lock.
+    tries=60
+    until output=$(LC_ALL=C apt-get update 2>&1); do
+        case $((tries -= 1)):$output in [1-9]*:*"Could not get lock"*) sleep 5 ;; *) echo "$output" >&2; exit 1 ;; esac
+    done
+    # Debian 13 only recommends these, and earlier releases have the command in docker.io.
+    docker="ca-certificates apparmor docker.io"
+    ! apt-cache show docker-cli 2>/dev/null | grep -q '^Source: docker.io' || docker="docker-cli $docker"
+    quietly apt-get install -y -o DPkg::Lock::Timeout=300 $(need docker "$docker") $(need nft nftables)
 elif command -v dnf >/dev/null; then
     # On Red Hat systems the package `docker` is Podman.
     quietly dnf install -y $(need docker moby-engine) $(need nft nftables)

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::layout::{Facts, address_choices};
 use super::upgrade_plan::Service::{Agent, Master};
-use super::upgrade_plan::{ClusterView, is_downgrade};
+use super::upgrade_plan::{ClusterView, Wellbeing, is_downgrade};
 
 fn facts(lines: &str) -> Facts {
     Facts::parse(&lines.replace(", ", "\n"), 1000)
@@ -74,4 +74,56 @@ fn no_agent_is_ever_newer_than_a_master_and_the_leader_restarts_last() {
 fn versions_are_compared_by_number() {
     assert!(is_downgrade("0.10.0", "0.9.9"));
     assert!(!is_downgrade("0.9.9", "0.10.0") && !is_downgrade("0.5.0-rc1", "0.5.0"));
+}
+
+#[test]
+fn machines_that_would_fail_later_are_refused_with_what_to_do() {
+    for (lines, advice) in [
+        ("system rocky, system rhel centos fedora, lacks docker", "dnf install -y docker-ce"),
+        ("docker-snap", "snap remove docker"),
+        ("volumes-on tmpfs", "mount a disk"),
+    ] {
+        assert!(facts(lines).problems(&facts(""))[0].contains(advice), "{lines}");
+    }
+    assert!(facts("system fedora, lacks docker, volumes-on xfs").problems(&facts("")).is_empty());
+}
+
+#[test]
+fn firewalld_blocks_containers_before_docker_27_and_a_first_firewall_allows_ssh_before_all() {
+    let blocks = |lines| super::firewall::blocks_containers(&facts(lines));
+    assert!(blocks("firewall firewalld no, docker 26.1.5+dfsg1") && blocks("firewall firewalld no"));
+    assert!(
+        !blocks("firewall firewalld yes, docker 26.1.5")
+            && !blocks("firewall firewalld no, docker 28.2.2")
+            && !blocks("firewall ufw")
+    );
+    assert_eq!(
+        super::firewall::first_rules(&facts("ssh-port 2222"), &[[203, 0, 113, 2].into()], false),
+        "ufw allow 2222/tcp && ufw allow from 203.0.113.2 comment gantry && ufw enable"
+    );
+    assert_eq!(
+        facts("allowed 80,443/tcp, allowed 53").allowed_ports,
+        ["80/tcp", "443/tcp", "53/tcp", "53/udp"]
+    );
+}
+
+#[test]
+fn an_upgrade_stops_at_a_new_problem_and_at_a_mirror_that_stands_still() {
+    let state = |problems: &[&str], second: u8| {
+        let problems = Vec::from_iter(
+            problems.iter().map(|name| json!({"severity": "warning", "kind": "app", "name": name})),
+        );
+        let mirror = json!({"everySeconds": 10, "ageSeconds": 3, "takenAt": format!("2026-01-01T00:00:0{second}.000Z")});
+        let volumes =
+            serde_json::from_value(json!([{"state": "used", "owner": "/db", "mirror": mirror}])).unwrap();
+        Wellbeing { status: serde_json::from_value(json!({"problems": problems})).unwrap(), volumes }
+    };
+    let check = |now: Wellbeing| {
+        let checked =
+            now.check_against(&state(&["/old"], 1), &state(&[], 2), std::time::Duration::from_secs(120));
+        checked.err().map(|error| error.to_string()).unwrap_or_default()
+    };
+    assert_eq!(check(state(&["/old"], 3)), "");
+    assert!(check(state(&["/new"], 3)).contains("/new has a new problem"));
+    assert!(check(state(&[], 2)).contains("mirror of /db"));
 }

@@ -4,18 +4,26 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+use super::cluster::{Cluster, only};
 use super::machine::{Machine, UPGRADE_DIR, retry};
 use super::upgrade_plan::{ClusterView, Service, is_downgrade};
 use super::{addresses_in, require_consent};
 use crate::args::ClientArgs;
-use crate::args::machine::UninstallArgs;
+use crate::args::machine::{RemoveMachineArgs, UninstallArgs};
 use crate::contexts;
+use crate::host::ssh::SshAddress;
 
 /// How long the leader may take to notice that an agent has stopped.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn run(client: &ClientArgs, args: &UninstallArgs) -> anyhow::Result<()> {
-    let machines = Machine::inspect_all(&args.machines)?;
+    let mut machines = Vec::new();
+    for ssh in &args.machines {
+        match Machine::inspect(ssh) {
+            Ok(machine) => machines.push(machine),
+            Err(error) => return remove_dead(client, args, ssh, error),
+        }
+    }
     for Machine { ssh, facts } in machines.iter().filter(|machine| machine.facts.agent.is_some()) {
         let is_old = facts.version.as_ref().is_some_and(|version| is_downgrade("0.5.0", version));
         ensure!(!is_old, "the agent on {ssh} is too old to remove its tasks: run `clusterctl upgrade` first");
@@ -62,6 +70,39 @@ pub fn run(client: &ClientArgs, args: &UninstallArgs) -> anyhow::Result<()> {
     // Only now, so that a repeated command finds the same context.
     let Some(context) = context else { return Ok(()) };
     args.machines.iter().try_for_each(|address| contexts::forget_machine(&context.name, &address.to_string()))
+}
+
+/// Takes a machine that SSH does not reach out of its cluster, if that has lost it too.
+fn remove_dead(
+    client: &ClientArgs,
+    args: &UninstallArgs,
+    ssh: &SshAddress,
+    error: anyhow::Error,
+) -> anyhow::Result<()> {
+    let cluster = contexts::selected(client)?.and_then(|_| Cluster::connect(client, true).ok());
+    let dead = cluster.and_then(|cluster| only(&cluster.named(&ssh.to_string()), "").ok());
+    let Some(dead) = dead.filter(|machine| machine.state == "down") else {
+        return Err(error.context("nothing was changed"));
+    };
+    let advice = format!(
+        "if it is gone for good, `clusterctl machines remove {}` takes it out of the cluster",
+        dead.name
+    );
+    ensure!(args.force && args.machines.len() == 1, "nothing was changed: {error:#}; {advice}");
+    let (deadline, timeout) = (Duration::ZERO, Duration::from_secs(3600));
+    let UninstallArgs { wipe, yes, .. } = *args;
+    super::removal::remove(
+        client,
+        &RemoveMachineArgs {
+            machine: dead.id,
+            machine_is_off: true,
+            wipe,
+            force: true,
+            deadline,
+            timeout,
+            yes,
+        },
+    )
 }
 
 /// Masters that stay would count these as down, and could lose their majority.

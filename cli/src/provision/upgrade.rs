@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 
 use super::addresses_in;
 use super::binary::{Binary, OWN_VERSION};
+use super::cluster::{current_context, runtime};
 use super::layout::Facts;
 use super::machine::{Machine, UPGRADE_DIR, for_each, retry};
 use super::upgrade_plan::{ClusterView, Service, is_downgrade};
@@ -31,7 +32,7 @@ struct Upgrade<'a> {
 pub fn run(client: &ClientArgs, args: &UpgradeArgs) -> anyhow::Result<()> {
     let mut addresses = args.machines.clone();
     if addresses.is_empty()
-        && let Some(context) = contexts::selected(client)?
+        && let Some(context) = current_context(client)?
     {
         terminal::announce(&format!("context {}", context.name));
         addresses = addresses_in(&context);
@@ -51,10 +52,15 @@ pub fn run(client: &ClientArgs, args: &UpgradeArgs) -> anyhow::Result<()> {
         return upgrade.roll_back();
     }
     if !is_final {
+        let before = upgrade.ask(Machine::wellbeing)?;
         if !upgrade.switch_all(args)? {
             terminal::announce("All machines already run this binary.");
             return Ok(());
         }
+        let switched = retry(args.timeout, || upgrade.ask(Machine::wellbeing))?;
+        retry(args.timeout, || upgrade.ask(Machine::wellbeing)?.check_against(&before, &switched, args.timeout)).context(
+            "the upgrade has stopped before its last step; undo it with --rollback, or repeat the command to go on regardless",
+        )?;
         if args.hold {
             terminal::announce(
                 "Held before the last step. Repeat the command without --hold to finish, or with --rollback.",
@@ -64,7 +70,12 @@ pub fn run(client: &ClientArgs, args: &UpgradeArgs) -> anyhow::Result<()> {
     }
     let machines = addresses.iter().map(Machine::inspect).collect::<anyhow::Result<Vec<_>>>();
     let finished = machines.and_then(|machines| Upgrade::new(&machines, args.timeout)?.finalize());
-    finished.context("the last step is incomplete, and the same command continues it")
+    finished.context("the last step is incomplete, and the same command continues it")?;
+    // Masters before 0.6 had no place for them.
+    if let Some(context) = contexts::selected(client)?.filter(|context| !context.machines.is_empty()) {
+        runtime()?.block_on(contexts::record_addresses(&context, &[]));
+    }
+    Ok(())
 }
 
 fn step(machine: &Machine, args: &[&str]) -> anyhow::Result<String> {
@@ -79,13 +90,18 @@ impl<'a> Upgrade<'a> {
         Ok(Self { machines, facts: machines.iter().map(|machine| &machine.facts).collect(), timeout })
     }
 
-    fn view(&self) -> anyhow::Result<ClusterView> {
+    /// Returns the answer of the first master that has one.
+    fn ask<T>(&self, question: impl Fn(&Machine) -> anyhow::Result<T>) -> anyhow::Result<T> {
         let masters = self.machines.iter().filter(|machine| machine.facts.master.is_some());
-        let mut view = Err(anyhow!("none of the machines has a master"));
+        let mut answer = Err(anyhow!("none of the machines has a master"));
         for master in masters {
-            view = view.or_else(|_| master.view());
+            answer = answer.or_else(|_| question(master));
         }
-        view
+        answer
+    }
+
+    fn view(&self) -> anyhow::Result<ClusterView> {
+        self.ask(Machine::view)
     }
 
     fn check_all_masters_named(&self, view: &ClusterView) -> anyhow::Result<()> {

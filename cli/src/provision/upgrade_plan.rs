@@ -2,8 +2,10 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use anyhow::ensure;
-use api::{AgentDetails, MasterDetails};
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use api::{AgentDetails, ClusterStatus, MasterDetails, ProblemInfo, VolumeInfo};
 
 use super::layout::Facts;
 
@@ -125,11 +127,55 @@ impl ClusterView {
     }
 }
 
+/// How the apps, routes and mirrors of a cluster are doing.
+#[derive(Debug, Default)]
+pub struct Wellbeing {
+    pub status: ClusterStatus,
+    pub volumes: Vec<VolumeInfo>,
+}
+
+impl Wellbeing {
+    /// Checks that nothing is wrong that was right `before` an upgrade, and that each mirror whose interval fits into the `timeout`
+    /// has had a snapshot since all services were `switched`.
+    pub fn check_against(&self, before: &Self, switched: &Self, timeout: Duration) -> anyhow::Result<()> {
+        let counts = |it: &&ProblemInfo| {
+            it.severity != "notice" && matches!(&*it.kind, "agent" | "app" | "route" | "volume")
+        };
+        let is_known = |new: &ProblemInfo| {
+            before
+                .status
+                .problems
+                .iter()
+                .filter(counts)
+                .any(|old| (&old.kind, &old.name) == (&new.kind, &new.name))
+        };
+        if let Some(problem) = self.status.problems.iter().filter(counts).find(|problem| !is_known(problem)) {
+            bail!("{} {} has a new problem: {}", problem.kind, problem.name, problem.reason);
+        }
+        let mirror_in = |other: &Self, volume: &VolumeInfo| {
+            other.volumes.iter().find(|it| it.task_id == volume.task_id)?.mirror.clone()
+        };
+        for volume in self.volumes.iter().filter(|volume| volume.state == "used") {
+            let Some(was) = mirror_in(before, volume).filter(|was| was.failure.is_none()) else { continue };
+            let every = was.every_seconds.map_or(u64::MAX, u64::from);
+            let is_due =
+                every <= timeout.as_secs() / 2 && was.age_seconds.is_some_and(|age| age <= 2 * every);
+            let taken_at = |other| mirror_in(other, volume).and_then(|mirror| mirror.taken_at);
+            ensure!(
+                !is_due || taken_at(self) != taken_at(switched),
+                "the mirror of {} gets no new snapshot",
+                volume.owner
+            );
+        }
+        Ok(())
+    }
+}
+
 fn is_in_sync(master: &MasterDetails) -> bool {
     master.role == "voter" && master.reachable == Some(true) && master.behind.unwrap_or(0) <= MAX_BEHIND
 }
 
-fn is_connected(agent: &AgentDetails) -> bool {
+pub fn is_connected(agent: &AgentDetails) -> bool {
     agent.presence == "connected" && agent.silent_seconds.is_none()
 }
 

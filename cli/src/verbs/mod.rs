@@ -57,6 +57,8 @@ pub fn run(mut args: ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let interrupted = interrupt_text(&verb);
+    let follows =
+        matches!(verb, Verb::Status { app: None, .. } | Verb::Compose { verb: ComposeVerb::Up(_), .. });
     let ended = runtime.block_on(async {
         if let Verb::Ca { verb: CaVerb::Trust { url, fingerprint } } = verb {
             return connection::trust(&url, fingerprint).await.map(|()| ExitCode::SUCCESS);
@@ -81,14 +83,22 @@ pub fn run(mut args: ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
         // first process of a container is ended only by those that it catches.
         let ends_uncaught = interrupted.is_none() && std::process::id() != 1;
         // `run` stops its run after Ctrl-C. The others read from the terminal, which Ctrl-C ends at once.
-        if ends_uncaught || matches!(verb, Verb::Run(_) | Verb::Login(_) | Verb::Secret { .. }) {
-            return verbs(&master, args.output, verb).await;
+        let handles_signals = matches!(verb, Verb::Run(_) | Verb::Login(_) | Verb::Secret { .. });
+        let working = async {
+            let code = verbs(&master, args.output, verb).await?;
+            if follows {
+                crate::contexts::follow_active(&master).await;
+            }
+            Ok(code)
+        };
+        if ends_uncaught || handles_signals {
+            return working.await;
         }
         let stopped = async { anyhow::Ok(StopSignals::listen()?.received().await) };
         tokio::select! {
             // In this order, so that a signal ends a verb at once that reads a document from standard input.
             biased;
-            done = verbs(&master, args.output, verb) => done,
+            done = working => done,
             signal = stopped => {
                 let signal = signal?;
                 interrupted.into_iter().for_each(terminal::print_error);
@@ -104,9 +114,11 @@ pub fn run(mut args: ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
 fn interrupt_text(verb: &Verb) -> Option<&'static str> {
     match verb {
         Verb::Exec(_) => Some("interrupted; the command is killed"),
-        Verb::Remote(RemoteVerb::Forward { .. } | RemoteVerb::Ui { .. }) => None,
+        Verb::Remote(RemoteVerb::Forward { .. } | RemoteVerb::Ui { .. } | RemoteVerb::Machines { .. }) => {
+            None
+        }
         Verb::Remote(RemoteVerb::Reboot(_)) => {
-            Some("interrupted; `clusterctl agents` shows whether a machine is still drained")
+            Some("interrupted; if a machine is still drained, the same command continues there")
         }
         Verb::Cp(_) | Verb::Collect(_) => Some("interrupted; the copy is not complete"),
         Verb::Images { verb: Some(ImagesVerb::Push(_)), .. } => {
@@ -253,6 +265,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
             access::ui::run(master, port, no_browser).await?
         }
         Verb::Remote(RemoteVerb::Forward { id, ports }) => tasks::forward::run(master, &id, &ports).await?,
+        Verb::Remote(RemoteVerb::Machines { verb }) => cluster::machines::run(master, output, verb).await?,
         Verb::Remote(RemoteVerb::Reboot(args)) => return cluster::reboot::run(master, output, &args).await,
         Verb::Remote(RemoteVerb::Rebalance { timeout }) => {
             return cluster::rebalance::run(master, output, timeout).await;

@@ -176,6 +176,15 @@ pub async fn print_urls(master: &MasterClient, apps: &[String]) {
     for route in shown.iter().filter(|route| route.problem.is_none()) {
         terminal::print(&format!("{} is at {}", route.app, route.url));
     }
+    let is_port = |url: &str| (url.starts_with("tcp:") || url.starts_with("udp:")) && !url.contains("//127.");
+    if shown.iter().any(|route| is_port(&route.url))
+        && list.ingresses.len() > 1
+        && list.ingresses.iter().any(|it| it.has_firewall)
+    {
+        terminal::print_error(
+            "a firewall may block such ports on some machines; `clusterctl machines check` prints the rules that they lack",
+        );
+    }
     if shown.len() < list.routes.len() {
         terminal::print(&format!("and {} more in `clusterctl routes`", list.routes.len() - shown.len()));
     }
@@ -188,7 +197,7 @@ pub async fn ingress(master: &MasterClient, output: Output, verb: IngressVerb) -
         .get_optional(path)
         .await?
         .context("these masters have no such settings; upgrade them to 0.5 or later")?;
-    if let IngressVerb::Set { trusted_proxies, proxy_protocol, public_addresses, api_host } = verb {
+    if let IngressVerb::Set { trusted_proxies, proxy_protocol, public_addresses, api_host, hook_job } = verb {
         // Providers publish their networks one to a line.
         let words = |list: Vec<String>| list.join(" ").split_whitespace().map(str::to_owned).collect();
         let change = IngressSettingsInfo {
@@ -196,6 +205,7 @@ pub async fn ingress(master: &MasterClient, output: Output, verb: IngressVerb) -
             proxy_protocol: proxy_protocol.map(words),
             public_addresses: public_addresses.map(words),
             api_host,
+            hook_job,
         };
         settings = master.call(Method::PATCH, path, Some(&json!(change))).await?;
     }
@@ -207,6 +217,7 @@ pub async fn ingress(master: &MasterClient, output: Output, verb: IngressVerb) -
             format!("PROXY protocol:    {}", cell(settings.proxy_protocol)),
             format!("public addresses:  {}", cell(settings.public_addresses)),
             format!("API host:          {}", text(settings.api_host.filter(|host| !host.is_empty()))),
+            format!("hook job:          {}", text(settings.hook_job.filter(|job| !job.is_empty()))),
         ]
     };
     Listing::of(output, settings, lines)?.print()

@@ -74,6 +74,9 @@ described_objects! {
         pub https: Option<String>,
         /// What it cannot do, such as listening on a port. Only tokens for the whole cluster see them.
         pub problems: Vec<String>,
+        /// Whether ufw or firewalld was active when its agent started.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        pub has_firewall: bool,
     }
 
     /// The CA that certifies host names which no public authority does.
@@ -122,6 +125,9 @@ pub struct IngressSettingsInfo {
     /// The host name under which the ingresses serve the web UI and the API; empty for none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_host: Option<String>,
+    /// The job that is told the addresses of the ready ingresses; empty for none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hook_job: Option<String>,
 }
 
 /// Turns ACME on, and accepts the authority's terms of service.

@@ -26,6 +26,9 @@ described_objects! {
         /// Only if there are volumes, or backups are on.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub backups: Option<crate::BackupSummary>,
+        /// What the loss of one machine would do; absent with a single machine or without apps.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub forecast: Option<String>,
         /// Number of apps.
         pub apps: usize,
         /// Number of running deployments, stopped ones included.
@@ -172,6 +175,9 @@ described_objects! {
         /// A better size for its tasks, if what they use is far from what they reserve.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub suggestion: Option<SizeSuggestion>,
+        /// The MiB with which placement counts each task, if the app states none and has used more than the default.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub estimated_mem: Option<u64>,
     }
 
     /// How a task is doing.

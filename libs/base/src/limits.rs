@@ -259,6 +259,12 @@ limits! {
     INGRESS_LIST_MAX: usize = 512;
     /// Time for a run of the job that answers a DNS-01 challenge. Slow providers take several minutes to publish a record.
     DNS_JOB_SECONDS_MAX: u64 = 900;
+    /// Time for a run of the job that is told the ready ingresses. The next change waits for it.
+    HOOK_JOB_SECONDS_MAX: u64 = 120;
+    /// Addresses that an agent reports besides `--ip`.
+    AGENT_ADDRESSES_MAX: usize = 64;
+    /// Tasks on a machine whose loss `status` and a drain forecast. `machines forecast` takes any number.
+    FORECAST_TASKS_MAX: usize = 2_000;
     /// Bytes of the log files that the Docker parameter `log-opt` lets a container keep: ten of 10 MB, as Nomad keeps by
     /// default. They are outside of its sandbox, so its `disk` does not count them. 422 beyond, unless the policy of the
     /// group lists the parameter.

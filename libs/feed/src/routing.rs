@@ -1,7 +1,7 @@
 //! The rows of the routing table.
 
 use std::mem::take;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use routes::{FrontProxies, HttpRoute, PemCertificate, PortRoute, RoutingTable, WeightedBackend};
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,7 @@ enum Fact {
     Challenge(String, String),
     Front(FrontProxies),
     Page(String, String),
+    Withdrawn(IpAddr),
 }
 
 impl RouteRow {
@@ -52,7 +53,8 @@ impl Row for RouteRow {
             part.certificates.into_iter().map(|(name, pem)| Fact::Certificate(name, pem.into()));
         let challenges = part.challenges.into_iter().map(|(token, answer)| Fact::Challenge(token, answer));
         let front = (!part.front.is_empty()).then_some(Fact::Front(part.front));
-        rows.extend(certificates.chain(challenges).chain(front).map(|fact| Self(source.into(), 0, fact)));
+        let own = front.into_iter().chain(part.withdrawn.into_iter().map(Fact::Withdrawn));
+        rows.extend(certificates.chain(challenges).chain(own).map(|fact| Self(source.into(), 0, fact)));
         rows
     }
 
@@ -73,6 +75,7 @@ impl Row for RouteRow {
                     let alive = unless_backends(take(&mut alive), &backends);
                     table.ports.push(PortRoute { backends: take(&mut backends), alive, ..*route });
                 }
+                Fact::Withdrawn(ip) => table.withdrawn.push(ip),
                 Fact::Front(front) => table.front = front,
                 Fact::Certificate(name, pem) => _ = table.certificates.entry(name).or_insert(*pem),
                 Fact::Challenge(token, answer) => _ = table.challenges.insert(token, answer),

@@ -4,7 +4,7 @@ mod older_ingresses;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,9 @@ pub struct RoutingTable {
     /// The HTML that replaces the ingress's own pages, by [`crate::PageKind::key`]. That of the innermost group counts.
     #[serde(skip_serializing_if = "is_default")]
     pub pages: BTreeMap<String, String>,
+    /// The machines whose ingresses serve on, but tell balancers that they are not ready. An ingress gets only its own.
+    #[serde(skip_serializing_if = "is_default")]
+    pub withdrawn: Vec<IpAddr>,
 }
 
 impl RoutingTable {

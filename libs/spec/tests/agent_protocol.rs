@@ -89,6 +89,7 @@ fn hello(protocol: u16) -> Hello {
     let info = AgentInfo {
         key: None,
         architectures: Vec::new(),
+        outside: Default::default(),
         hostname: "a.example".to_owned(),
         ip: [192, 0, 2, 7].into(),
         capacity: Resources { cpus_milli: 4_000, mem_mib: 8_192, disk_mib: 100_000, gpus: 1 },

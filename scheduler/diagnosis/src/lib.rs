@@ -6,6 +6,7 @@
 pub mod alerts;
 pub mod app_address;
 pub mod changes;
+pub mod forecast;
 pub mod measured;
 pub mod pipeline;
 pub mod problems;

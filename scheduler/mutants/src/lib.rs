@@ -111,6 +111,12 @@ pub enum Mutant {
     RollBackMirror,
     /// A new volume does not get the mirror that was set for its group.
     ForgetGroupMirror,
+    /// A new estimate of an app's memory does not count for the tasks that run already.
+    StaleEstimate,
+    /// A forecast gives the same free memory to several apps.
+    HopefulForecast,
+    /// The last ingress is withdrawn like any other.
+    CloseLastDoor,
     /// Shared volumes are no longer connected once their app is removed.
     PartUnmounted,
     /// The reconciler of volumes does not notice changes of apps.

@@ -63,14 +63,14 @@ pub fn would_spread(index: &mut AgentIndex, state: &State, app: &Arc<App>, optio
     target_load < source_load * LOAD_RATIO_MAX
 }
 
-/// Returns the reserved share of an agent's scarcer resource, with `count` more tasks of an app.
+/// Returns the taken share of an agent's scarcer resource, with `count` more tasks of an app.
 fn load(state: &State, agent: &AgentId, app: &App, count: u64) -> f64 {
     let Some(agent) = state.agents.get(agent) else { return 0.0 };
     let each = app.resources();
     let overhead = (agent.tasks.len() as u64 + count) * TASK_CPUS_MILLI;
     let share = |used: u64, capacity: u64| used as f64 / capacity.max(1) as f64;
     let cpus = agent.reserved.cpus_milli + count * each.cpus_milli + overhead;
-    let mem = agent.reserved.mem_mib + count * each.mem_mib;
+    let mem = agent.expected_mib() + count * (each.mem_mib + state.unreserved_mib(&app.id, each.mem_mib));
     share(cpus, agent.info.capacity.cpus_milli).max(share(mem, agent.info.capacity.mem_mib))
 }
 

@@ -83,6 +83,8 @@ fn shares_entities(before: &State, state: &State) -> bool {
         root_changes_bytes: _,
         apply_sets,
         mirror_defaults,
+        machines: _,
+        memory_estimates,
         tasks,
         agents,
         jobs,
@@ -125,6 +127,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         && groups.ptr_eq(&state.groups)
         && apply_sets.ptr_eq(&state.apply_sets)
         && mirror_defaults.ptr_eq(&state.mirror_defaults)
+        && memory_estimates.ptr_eq(&state.memory_estimates)
         && tasks.ptr_eq(&state.tasks)
         && agents.ptr_eq(&state.agents)
         && jobs.ptr_eq(&state.jobs)
@@ -362,6 +365,7 @@ fn check_holdings(state: &State, found: &mut Vec<String>) {
 #[derive(Default)]
 struct ExpectedReservation {
     reserved: Resources,
+    unreserved_mib: u64,
     best_effort: Resources,
     ports: BTreeMap<u16, TaskId>,
     devices: BTreeMap<DeviceId, TaskId>,
@@ -378,6 +382,7 @@ fn check_agents(state: &State, found: &mut Vec<String>) {
         let reservation = expected.entry(&task.agent).or_default();
         let sum = if task.app.best_effort { &mut reservation.best_effort } else { &mut reservation.reserved };
         *sum = sum.plus(&state.own_resources(task));
+        reservation.unreserved_mib += state.unreserved_mib_of(task);
         reservation.tasks.insert(task.id.clone());
         for port in &task.host_ports {
             let other = reservation.ports.insert(*port, task.id.clone());
@@ -435,6 +440,9 @@ fn check_agent(id: &AgentId, agent: &Agent, expected: &ExpectedReservation, foun
     require(found, agent.id == *id, || format!("agent {id} is stored under a wrong key"));
     require(found, agent.reserved == expected.reserved && agent.best_effort == expected.best_effort, || {
         format!("{id}: reserved resources are not those of its tasks")
+    });
+    require(found, agent.unreserved_mib == expected.unreserved_mib, || {
+        format!("{id}: its expected memory is not that of its tasks")
     });
     require(found, agent.ports.iter().eq(&expected.ports), || {
         format!("{id}: ports are not those of its tasks")

@@ -37,6 +37,7 @@ pub enum PageRoute {
     /// The active runs, and CPU and GPU hours.
     Accounting,
     Tokens,
+    Machines,
     Agents,
     Agent(String),
     Map,
@@ -79,7 +80,8 @@ impl PageRoute {
             ["alerts"] => Self::Alerts,
             ["timeline", ref path @ ..] => Self::Timeline(app(path)),
             ["tokens"] => Self::Tokens,
-            ["agents" | "machines"] => Self::Agents,
+            ["machines"] => Self::Machines,
+            ["agents"] => Self::Agents,
             ["agent", id] => Self::Agent(text(id)),
             ["map"] => Self::Map,
             ["network"] => Self::Network,

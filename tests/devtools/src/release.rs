@@ -75,6 +75,9 @@ fn pack(programs: &BTreeMap<String, PathBuf>, out: &Path) -> anyhow::Result<Vec<
     fs::write(&list, serde_json::to_string_pretty(&components(&metadata, &version))?)?;
     let script = out.join("install.sh");
     copy(&cargo::root().join("install.sh"), &script, 0o755)?;
+    let own_address =
+        format!("${{GANTRY_RELEASES:={}}}", std::env::var("GANTRY_RELEASES").unwrap_or_default());
+    fs::write(&script, fs::read_to_string(&script)?.replace("${GANTRY_RELEASES:=}", &own_address))?;
     let mut files = vec![list, script];
     let mut packages = Vec::new();
     for (platform, program) in programs {

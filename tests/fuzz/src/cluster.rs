@@ -57,6 +57,7 @@ fn agent(n: u8) -> AgentInfo {
     AgentInfo {
         key: None,
         architectures: Vec::new(),
+        outside: Default::default(),
         hostname: format!("node-{n}"),
         ip: IpAddr::from([10, 0, 0, n]),
         capacity: Resources { cpus_milli: 4_000, mem_mib: 4_096, disk_mib: 1_000, gpus: 1 },

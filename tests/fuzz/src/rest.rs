@@ -162,6 +162,7 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
         "/ui/jobs",
         "/ui/queue",
         "/ui/agents",
+        "/ui/machines",
         "/ui/events",
         "/ui/changes",
         "/ui/log-stream?app=/web&find=x&from=1/7",

@@ -72,6 +72,9 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::TakeOthersBackups), 20),
     (SimMutant::Master(MasterMutant::RollBackMirror), 20),
     (SimMutant::Master(MasterMutant::ForgetGroupMirror), 20),
+    (SimMutant::Master(MasterMutant::StaleEstimate), 20),
+    (SimMutant::Master(MasterMutant::HopefulForecast), 60),
+    (SimMutant::Master(MasterMutant::CloseLastDoor), 20),
     (SimMutant::Master(MasterMutant::PartUnmounted), 20),
     (SimMutant::Master(MasterMutant::MissAppChanges), 20),
     (SimMutant::Master(MasterMutant::SharedDevice), 30),
@@ -144,6 +147,9 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | TakeOthersBackups
                 | RollBackMirror
                 | ForgetGroupMirror
+                | StaleEstimate
+                | HopefulForecast
+                | CloseLastDoor
                 | PartUnmounted
                 | MissAppChanges
                 | AddressTwice

@@ -88,6 +88,7 @@ pub fn hello() -> Hello {
         info: AgentInfo {
             key: None,
             architectures: Vec::new(),
+            outside: Default::default(),
             hostname: "a".to_owned(),
             ip: Ipv4Addr::LOCALHOST.into(),
             capacity: Resources { cpus_milli: 4000, mem_mib: 4096, disk_mib: 10_000, gpus: 0 },

@@ -455,6 +455,7 @@ pub fn agent_info() -> AgentInfo {
     AgentInfo {
         key: None,
         architectures: Vec::new(),
+        outside: Default::default(),
         hostname: "intruder".to_owned(),
         ip: [10, 99, 0, 1].into(),
         capacity: Resources::default(),

@@ -520,6 +520,7 @@ mod tests {
         let info = AgentInfo {
             key: None,
             architectures: Vec::new(),
+            outside: Default::default(),
             hostname: "a".to_owned(),
             ip: [192, 0, 2, 9].into(),
             capacity,

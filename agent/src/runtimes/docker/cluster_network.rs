@@ -26,7 +26,7 @@ use crate::sandbox::ConfinedDir;
 use crate::task::{CLUSTER_BRIDGE, ContainerNetwork, LaunchSpec, RuntimeError};
 
 /// Docker's name for the network on the bridge. It is none of [`NETWORK_NAMES`], which stay free for networks of users.
-const NETWORK: &str = "gantry-cluster";
+pub(super) const NETWORK: &str = "gantry-cluster";
 /// The labels of our networks: the id of the cluster, and the subnet on the bridge.
 const CLUSTER_LABEL: &str = "gantry.cluster";
 const SUBNET_LABEL: &str = "gantry.subnet";

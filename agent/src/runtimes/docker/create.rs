@@ -18,7 +18,7 @@ use spec::app::{
 };
 
 use super::{devices, network, parameters, parts, volumes};
-use crate::runtimes::BEST_EFFORT_OOM_SCORE;
+use crate::host::oom_scores;
 use crate::task::task_key::task_key;
 use crate::task::{LaunchSpec, RuntimeError};
 
@@ -58,6 +58,7 @@ fn build(
     let docker = image_of(app).map_err(|error| error.to_string())?;
     let mut body = base(launch, docker, data_dir_id);
     apply_resources(app, host(&mut body));
+    host(&mut body).oom_score_adj = Some(oom_scores::of_task(app));
     if launch.task.run().is_some() {
         // Data loaders, NCCL and MPI need more than Docker's 64 MiB. The pages count as the task's memory.
         host(&mut body).shm_size = app.memory_limit().map(|mib| bytes(mib.max(64.0)));
@@ -70,7 +71,8 @@ fn build(
     if app.best_effort {
         // Parameters must not change these.
         let host = host(&mut body);
-        (host.cpu_shares, host.oom_score_adj) = (Some(app.cpu_shares().into()), Some(BEST_EFFORT_OOM_SCORE));
+        (host.cpu_shares, host.oom_score_adj) =
+            (Some(app.cpu_shares().into()), Some(oom_scores::BEST_EFFORT));
     }
     if !launch.has_raw_sockets {
         host(&mut body).cap_drop.get_or_insert_default().push("NET_RAW".to_owned());

@@ -9,6 +9,7 @@ use base::ids::TaskId;
 use base::time::Timestamp;
 use bollard::models::{ContainerCreateBody, HostConfig};
 
+use super::cluster_network::NETWORK as CLUSTER_NETWORK;
 use super::container::{HostPorts, parse_inspected};
 use super::transport::ApiVersion;
 use super::{DockerRuntime, container_name, errors, network, usage};
@@ -65,6 +66,17 @@ impl DockerRuntime {
         let known_links = found.config.and_then(|config| config.labels?.remove(LABEL)).unwrap_or_default();
         let checking = tokio::task::spawn_blocking(move || check_mounts(&host, &known_links));
         checking.await.map_err(|error| RuntimeError::Failed(error.to_string()))??;
+        if let Some(network) =
+            found.network_settings.and_then(|it| it.networks?.remove(CLUSTER_NETWORK)?.network_id)
+            && self
+                .find_network(CLUSTER_NETWORK)
+                .await?
+                .is_some_and(|now| !network.is_empty() && now.id != Some(network))
+        {
+            return Err(RuntimeError::Unsupported(
+                "its network was created again, as after an upgrade of Docker".to_owned(),
+            ));
+        }
         let cgroup = if is_on_host { Some(ports.reserve(&id).await) } else { None };
         self.memory_kills.lock().unwrap_or_else(PoisonError::into_inner).remove(task);
         let started = self.api.start_container(&id, None).await;

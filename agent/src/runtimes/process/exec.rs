@@ -63,6 +63,7 @@ struct ExecSetup {
     sandbox: CString,
     user: Option<UnixUser>,
     open_files_max: Option<u64>,
+    oom_score: String,
     no_new_privs: bool,
     has_terminal: bool,
 }
@@ -88,6 +89,7 @@ impl ExecSetup {
             sandbox: CString::new(spec.sandbox.as_os_str().as_bytes())?,
             user: spec.user.clone().filter(|user| !user.is_current()),
             open_files_max: spec.open_files_max,
+            oom_score: spec.oom_score.unwrap_or(0).max(0).to_string(),
             no_new_privs: spec.no_new_privs,
             has_terminal,
         })
@@ -97,6 +99,7 @@ impl ExecSetup {
     fn enter(&self) -> io::Result<()> {
         shim::restore_signals();
         rustix::process::setsid()?;
+        let _is_higher_already = crate::host::oom_scores::set_own(self.oom_score.as_bytes());
         if self.has_terminal {
             ioctl_tiocsctty(rustix::stdio::stdin())?;
         }

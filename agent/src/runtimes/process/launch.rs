@@ -117,6 +117,7 @@ pub(super) fn plan(
         has_own_account: account.is_some(),
         has_spool: launch.has_spool(),
         is_best_effort: app.best_effort,
+        oom_score: Some(crate::host::oom_scores::of_task(app)),
         propagates_mounts: app.propagate_mounts,
     };
     let search_domains = launch.resolvers.search.clone();

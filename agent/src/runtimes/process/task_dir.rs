@@ -80,6 +80,9 @@ pub struct ProcessSpec {
     /// Whether it gets CPU time last, and is the first that the kernel kills for memory.
     #[serde(default)]
     pub is_best_effort: bool,
+    /// Its `oom_score_adj`. Agents before 0.6 wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oom_score: Option<i64>,
     /// Whether what it mounts in writable directories of the machine also appears there.
     #[serde(default)]
     pub propagates_mounts: bool,

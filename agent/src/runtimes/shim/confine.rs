@@ -18,7 +18,7 @@ use system::clock::now;
 use system::open_files;
 
 use super::{Isolation, own_files, propagation};
-use crate::runtimes::BEST_EFFORT_OOM_SCORE;
+use crate::host::oom_scores;
 use crate::runtimes::cgroup::Cgroup;
 use crate::runtimes::process::proc::{self, ProcessRef, boot_id};
 use crate::runtimes::process::task_dir::{
@@ -56,11 +56,13 @@ pub(super) fn confine(
         fs::write(file, "0")
             .map_err(|error| during(&format!("entering {} failed", file.display()), error))?;
     }
+    if let Some(score) = spec.oom_score {
+        let _is_higher_already = oom_scores::set_own(score.to_string().as_bytes());
+    }
     if spec.is_best_effort {
-        // Neither needs a permission. The nice value is for agents without control groups.
-        fs::write("/proc/self/oom_score_adj", BEST_EFFORT_OOM_SCORE.to_string())
-            .and_then(|()| Ok(setpriority_process(None, NICE_MAX)?))
-            .map_err(|error| during("lowering the priority failed", error))?;
+        // The nice value is for agents without control groups.
+        setpriority_process(None, NICE_MAX)
+            .map_err(|error| during("lowering the priority failed", error.into()))?;
     }
     // These come before the mounts, which replace `/proc`, and may hide the directory.
     let (process, parent) = proc::own_process_and_parent()?;

@@ -74,6 +74,14 @@ impl SshAddress {
         &self.host
     }
 
+    pub fn user(&self) -> Option<&str> {
+        self.user.as_deref()
+    }
+
+    pub fn with_user(&self, user: Option<&str>) -> Self {
+        Self { user: user.map(str::to_owned), ..self.clone() }
+    }
+
     /// Returns the `ssh` command that prints [`MARKER`] and runs `script` with `sh -e` as root. `args` arrive unchanged as `$1`...
     pub fn command(&self, script: &str, args: &[&str]) -> Command {
         let mut command = self.ssh(&[]);
@@ -129,6 +137,10 @@ impl SshAddress {
         let status = child.wait()?;
         match output.split_once(MARKER) {
             Some((_, output)) if status.success() => Ok(output.to_owned()),
+            // Cloud images turn root away with a message that names the right user.
+            None if status.code() != Some(CONNECTION_FAILED) && output.contains("login as the user") => {
+                Err(anyhow!("{self}: the server says: {}", output.trim()))
+            }
             started => Err(self.failure(status.code(), started.is_some(), &errors)),
         }
     }
@@ -163,7 +175,14 @@ fn remote_line(script: &str, args: &[&str]) -> String {
     // The search path of sudo lacks /usr/local/bin on Red Hat systems.
     let script = format!("PATH=/usr/local/bin:$PATH:/usr/sbin:/sbin; echo {}; {script}", MARKER.trim_end());
     let words = ["sh", "-c", as_root, "sh", "sh", "-ec", &script, "sh"];
-    words.iter().chain(args).map(|word| quote(word)).collect::<Vec<_>>().join(" ")
+    for_any_shell(&words.iter().chain(args).map(|word| quote(word)).collect::<Vec<_>>().join(" "))
+}
+
+/// Wraps a line for `sh`. Even between single quotes, tcsh reads `!` and line breaks, and fish reads backslashes.
+fn for_any_shell(line: &str) -> String {
+    let escape =
+        |c: char| if "!\n'\\".contains(c) { format!("\\0{:03o}", u32::from(c)) } else { c.to_string() };
+    format!(r#"sh -c 'eval "$(printf %b "$1")"' sh '{}'"#, line.chars().map(escape).collect::<String>())
 }
 
 #[cfg(test)]

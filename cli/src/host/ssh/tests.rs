@@ -23,9 +23,9 @@ fn a_name_that_could_be_an_option_or_shell_code_is_rejected() {
 
 #[test]
 fn arguments_pass_the_login_shell_as_text() {
-    let args = ["a b", "it's", "$(echo x)", "`echo x`", "*", "", "-n", "x\ny", "\\\"; echo"];
-    // Shows what the login shell would start, so the test needs no root.
-    let line = format!("printf '%s|' {}", remote_line("true", &args));
+    let args = ["a b", "it's", "$(echo x)", "`echo x`", "*", "", "-n", "x\ny", "\\\"; echo", "!1", "\\c"];
+    let line = for_any_shell(&format!("printf '%s|' {}", args.map(quote).join(" ")));
     let printed = String::from_utf8(Command::new("sh").args(["-c", &line]).output().unwrap().stdout).unwrap();
-    assert!(printed.ends_with(&format!("true|sh|{}|", args.join("|"))), "{printed}");
+    assert_eq!(printed, format!("{}|", args.join("|")));
+    assert!(!remote_line("! a\nb", &args).contains(['!', '\n']));
 }

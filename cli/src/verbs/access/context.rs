@@ -31,7 +31,7 @@ pub async fn run(args: &ClientArgs, verb: ContextVerb) -> anyhow::Result<()> {
         })?,
         ContextVerb::Add { name, addresses, fingerprint } if addresses.iter().any(|text| is_ssh(text)) => {
             ensure!(fingerprint.is_none(), "--fingerprint is for HTTPS: over SSH, the machine tells it");
-            contexts::add_machines(&name, &addresses).await?;
+            contexts::add_machines(&name, &addresses, false).await?;
         }
         ContextVerb::Add { name, addresses, fingerprint } => {
             let mut tokens = saved_tokens()?;
@@ -136,6 +136,11 @@ async fn share(
     let mut context = Context { name, masters, fingerprint, ..Context::default() };
     context.addresses()?;
     context.token = Some(parse::<NewAccessToken>(&super::tokens::request(master, token).await?)?.token);
+    if via.len() == 1 && context.masters.len() > 1 && is_ssh(&via[0]) {
+        terminal::print_error(
+            "warning: it reaches no master while that one machine is down; --via takes several, separated by commas",
+        );
+    }
     if let Some(ssh) = &context.masters[0].ssh {
         terminal::print_error(&format!(
             "its holder must be able to log in to {ssh}; --via names other addresses"

@@ -152,6 +152,9 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
     if let Some(backups) = &status.backups {
         lines.insert(lines.len() - 1, crate::verbs::cluster::backups::summary_line(backups, now));
     }
+    if let Some(forecast) = &status.forecast {
+        lines.insert(lines.len() - 1, format!("if a machine is lost, {forecast}"));
+    }
     lines.extend(status.lease_seconds.iter().filter(|_| is_copy).map(|(app, seconds)| {
         paint(
             RED,
@@ -294,6 +297,9 @@ fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: T
     );
     lines.extend(status.deployment.iter().map(|deployment| deployment_line(deployment, now)));
     lines.extend(status.suggestion.iter().map(suggestion_line));
+    lines.extend(status.estimated_mem.map(|mib| {
+        format!("memory: it reserves none, so each task counts as {mib} MiB, from what it has used")
+    }));
     let mut section = |rows: Vec<String>| {
         lines.push(String::new());
         lines.extend(rows);

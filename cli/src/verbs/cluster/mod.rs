@@ -5,6 +5,7 @@ pub mod backup;
 pub mod backups;
 pub mod ca;
 pub mod events;
+pub mod machines;
 pub mod masters;
 pub mod network;
 pub mod notify;

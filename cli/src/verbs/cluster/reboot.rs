@@ -1,14 +1,17 @@
 //! `clusterctl reboot`: drains and reboots one machine after the other.
 //!
 //! There is no lock that could expire or be left behind. A machine goes down only while every other one answers and none is
-//! drained, so a machine that has not returned also stops the next run.
+//! drained, so a machine that has not returned also stops the next run. The cluster records which drain is a reboot's, and a run that
+//! names that machine begins with it.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use api::{AgentDetails, AgentList, MasterDetails, MasterList, OneAgent, VolumeInfo};
+use api::{
+    AgentDetails, AgentList, ForecastList, MachineInfo, MasterDetails, MasterList, OneAgent, VolumeInfo,
+};
 use base::ids::TaskId;
 use client::{MasterClient, Method};
 use serde::Deserialize;
@@ -24,6 +27,9 @@ use crate::verbs::changes::deploy::require_0_5;
 use crate::verbs::listing::{parse, take_field};
 
 const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
+const DOCKER_WORKS: &str = "timeout 20 docker version";
+/// Time after a boot in which a machine has to get rid of its faults.
+const SETTLE_TIME: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time between logins to a machine that boots. ufw's rate limit blocks six in 30 s.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(7);
@@ -57,25 +63,53 @@ impl AppHealth {
 
 /// Reboots the machines, the leader's last.
 pub async fn run(master: &MasterClient, output: Output, args: &RebootArgs) -> anyhow::Result<ExitCode> {
-    let known =
-        contexts::ACTIVE.get().map(|context| &context.machines).filter(|machines| !machines.is_empty());
-    let known =
-        known.context("reboot needs a context with SSH addresses: clusterctl context add NAME ssh://HOST")?;
+    let context = contexts::ACTIVE.get().filter(|context| !context.machines.is_empty());
+    let context = context
+        .context("reboot needs a context with SSH addresses: clusterctl context add NAME ssh://HOST")?;
     require_0_5(master, "reboots").await?;
-    let (agents, masters) = whole_cluster(master, None).await.context("nothing was rebooted")?;
-    let mut machines = choose(known, &agents, &args.machines)?;
-    machines.sort_by_key(|machine| leads(&masters, machine));
+    let list = contexts::machine_list(master).await?;
+    let known = contexts::follow(context, &list)?.machines;
+    let info = |machine: &Machine| {
+        list.machines.iter().find(|it| it.ip.parse() == Ok(machine.ip) && it.state != "down")
+    };
+    let is_unfinished = |machine: &Machine| {
+        info(machine).and_then(|it| it.unfinished.as_ref()).is_some_and(|work| work.starts_with("reboot"))
+    };
+    let AgentList { agents } = master.get("/v2/agents").await?;
+    let mut machines = choose(&known, &agents, &args.machines)?;
+    let unfinished = machines.iter().copied().find(|machine| is_unfinished(machine));
+    let (_, masters) = whole_cluster(master, unfinished).await.context("nothing was rebooted")?;
+    machines.sort_by_key(|machine| (!is_unfinished(machine), leads(&masters, machine)));
     for machine in &machines {
         remote(machine, BOOT_ID).await.context("nothing was rebooted")?;
     }
     let names: Vec<_> = machines.iter().map(|machine| machine.ssh.as_str()).collect();
+    let forecasts = master.get_optional::<ForecastList>("/v1/forecast").await?.unwrap_or_default().forecasts;
+    for forecast in forecasts
+        .iter()
+        .filter(|it| machines.iter().any(|machine| info(machine).is_some_and(|own| own.name == it.machine)))
+    {
+        for effect in forecast.effects.iter().filter(|effect| {
+            effect.name.starts_with('/') && matches!(&*effect.outcome, "doesNotFit" | "down")
+        }) {
+            terminal::print_error(&format!("without {}, {} {}", forecast.machine, effect.name, effect.text));
+        }
+    }
+    let has_ingress = |it: &MachineInfo| it.roles.contains(&"ingress".into());
+    let doors = list.machines.iter().filter(|it| has_ingress(it)).count();
     let question = format!(
         "Reboot {}? Volumes with a mirror move there. Other tasks with volumes stop meanwhile. [y/N]",
         names.join(", ")
     );
     ensure!(args.yes || confirm(&question).await?, "nothing was rebooted");
     for (done, machine) in machines.iter().enumerate() {
-        let rebooted = reboot(master, machine, args).await;
+        let pause = if doors > 1 && info(machine).is_some_and(has_ingress) {
+            args.withdraw_time
+        } else {
+            Duration::ZERO
+        };
+        let work = info(machine).and_then(|it| it.unfinished.as_deref());
+        let rebooted = reboot(master, machine, args, work, pause, done + 1 == machines.len()).await;
         rebooted.with_context(|| {
             format!("halted at {} (not finished: {})", machine.ssh, names[done..].join(" "))
         })?;
@@ -135,7 +169,7 @@ async fn whole_cluster(
         ensure!(
             !matches!(&*agent.scheduling.state, "draining" | "drained")
                 || own.is_some_and(|own| is_on(agent, own)),
-            "{host} is drained, perhaps by another reboot; if none runs, use `clusterctl agents resume {host}` or cordon it"
+            "{host} is drained, perhaps by another reboot; if none runs, `clusterctl status` shows how to go on"
         );
     }
     let MasterList { masters, .. } = master.get("/v2/masters").await?;
@@ -145,9 +179,17 @@ async fn whole_cluster(
     Ok((agents, masters))
 }
 
-async fn reboot(master: &MasterClient, machine: &Machine, args: &RebootArgs) -> anyhow::Result<()> {
+/// `work` is what an earlier run has left unfinished. Balancers get `pause` to notice each change of the ingress.
+async fn reboot(
+    master: &MasterClient,
+    machine: &Machine,
+    args: &RebootArgs,
+    work: Option<&str>,
+    pause: Duration,
+    is_last: bool,
+) -> anyhow::Result<()> {
     let say = |step: &str| terminal::print_error(&format!("{}: {step}", machine.ssh));
-    let (agents, masters) = whole_cluster(master, None).await?;
+    let (agents, masters) = whole_cluster(master, work.map(|_| machine)).await?;
     let agent = agents.iter().find(|agent| is_on(agent, machine));
     ensure!(
         agent.is_some() || masters.iter().any(|master| has_master(master, machine)),
@@ -157,8 +199,10 @@ async fn reboot(master: &MasterClient, machine: &Machine, args: &RebootArgs) -> 
         Some(agent) => master.execute(Method::POST, &format!("/v2/agents/{}/{verb}", agent.id), None).await,
         None => Ok(()),
     };
-    let restore =
-        if agent.is_some_and(|agent| agent.scheduling.state == "cordoned") { "cordon" } else { "resume" };
+    let was_cordoned =
+        work == Some("rebootCordoned") || agent.is_some_and(|agent| agent.scheduling.state == "cordoned");
+    let restore = if was_cordoned { "cordon" } else { "resume" };
+    let had_docker = remote(machine, DOCKER_WORKS).await.is_ok();
     let before = apps(master).await?;
     let boot_id = remote(machine, BOOT_ID).await?;
 
@@ -168,7 +212,8 @@ async fn reboot(master: &MasterClient, machine: &Machine, args: &RebootArgs) -> 
                 say(&volume);
             }
             say("draining");
-            schedule("drain").await?;
+            schedule("drain?reboot=true").await?;
+            let withdrawn_at = Instant::now();
             let read = async || master.get::<OneAgent>(&format!("/v2/agents/{}?embed=tasks", agent.id)).await;
             let moved = async || {
                 check_moved(&read().await?.agent, &apps(master).await?, agents.len() == 1, args.force)
@@ -196,6 +241,7 @@ async fn reboot(master: &MasterClient, machine: &Machine, args: &RebootArgs) -> 
                     .map_or(Ok(()), |volume| bail!("the mirror of {} is behind", volume.owner))
             };
             let _only_a_precaution = wait(LAST_SNAPSHOT_TIME, POLL_INTERVAL, mirrored).await;
+            tokio::time::sleep(pause.saturating_sub(withdrawn_at.elapsed())).await;
         }
         let (_, masters) = whole_cluster(master, Some(machine)).await?;
         if masters.len() > 1 && leads(&masters, machine) {
@@ -225,12 +271,36 @@ async fn reboot(master: &MasterClient, machine: &Machine, args: &RebootArgs) -> 
     };
     returned.await.context("it has not returned, and stays drained")?;
 
+    let is_sound = async || {
+        let (now, _) = whole_cluster(master, Some(machine)).await?;
+        let faults = now.iter().filter(|now| is_on(now, machine)).flat_map(|now| &now.conditions);
+        let mut new = faults.filter(|fault| {
+            agent.is_some_and(|it| it.conditions.iter().all(|old| old.r#type != fault.r#type))
+        });
+        if let Some(fault) = new.next() {
+            bail!("{}", fault.message);
+        }
+        if had_docker {
+            remote(machine, DOCKER_WORKS).await.context("Docker does not work")?;
+        }
+        Ok(())
+    };
+    wait(args.timeout.min(SETTLE_TIME), POLL_INTERVAL * 4, is_sound)
+        .await
+        .context("it has returned with a new fault, and stays drained")?;
+
     // A cordon would keep out the tasks that were stopped, so it returns after them.
     schedule("resume").await?;
+    let resumed_at = Instant::now();
     let recovered =
         wait(args.timeout, POLL_INTERVAL, async || check_recovered(&before, &apps(master).await?)).await;
     schedule(restore).await?;
-    recovered.map(|()| say("back in service"))
+    recovered?;
+    say("back in service");
+    if !is_last {
+        tokio::time::sleep(pause.saturating_sub(resumed_at.elapsed())).await;
+    }
+    Ok(())
 }
 
 /// Succeeds when the tasks that are left on a drained agent may be stopped: their apps are tied to it, or are served elsewhere.

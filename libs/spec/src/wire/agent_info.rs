@@ -1,7 +1,7 @@
 //! What an agent says of itself and of its machine.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use base::ids::KeyId;
 use base::limits::{AGENT_ATTRIBUTE_BYTES_MAX, AGENT_ATTRIBUTES_BYTES_MAX, AGENT_ATTRIBUTES_MAX};
@@ -93,6 +93,9 @@ pub struct AgentInfo {
     /// The CPU architectures whose programs the machine runs, as Docker names them, its own first. Since version 10.
     #[serde(skip)]
     pub architectures: Vec<String>,
+    /// How its machine is reached from outside the cluster. Since version 11.
+    #[serde(skip)]
+    pub outside: OutsideAccess,
 }
 
 tagged_fields!(AgentInfo {
@@ -108,9 +111,56 @@ tagged_fields!(AgentInfo {
     20 key = None;
     21 devices = Vec::new();
     22 architectures = Vec::new();
+    23 outside = OutsideAccess::default();
 });
 
+/// How a machine is reached from outside the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OutsideAccess {
+    /// Those of `--public-ip`, or else its first public address of each family.
+    pub public_ips: Vec<IpAddr>,
+    /// The further addresses of its interfaces, without those for containers.
+    pub other_ips: Vec<IpAddr>,
+    /// Where its ingress listens, if it runs one for all routes.
+    pub ingress: Option<SocketAddr>,
+    /// Whether ufw or firewalld was active when the agent started.
+    pub has_firewall: bool,
+}
+
+tagged_fields!(OutsideAccess {
+    1 public_ips = Vec::new();
+    2 other_ips = Vec::new();
+    3 ingress = None;
+    4 has_firewall = false;
+});
+base::serde_as_tagged_fields!(OutsideAccess);
+
+/// Whether an address can be reached from the internet.
+pub fn is_public_ip(ip: IpAddr) -> bool {
+    match ip {
+        // 100.64.0.0/10 is the range of VPNs such as Tailscale.
+        IpAddr::V4(ip) => {
+            !(ip.is_private()
+                || ip.is_loopback()
+                || ip.is_link_local()
+                || matches!(ip.octets(), [100, 64..128, ..]))
+        }
+        IpAddr::V6(ip) => !(ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local()),
+    }
+}
+
 impl AgentInfo {
+    /// Returns the public addresses at which its ingress listens.
+    pub fn public_ingress_ips(&self) -> impl Iterator<Item = IpAddr> {
+        let is_served = |ip: &IpAddr| self.outside.ingress.is_some_and(|at| at.is_ipv6() || ip.is_ipv4());
+        self.outside.public_ips.iter().copied().filter(is_served)
+    }
+
+    /// Returns the address that people are given: a public one, if the machine has any.
+    pub fn visitors_ip(&self) -> IpAddr {
+        self.outside.public_ips.first().copied().unwrap_or(self.ip)
+    }
+
     /// Returns the role as Mesos names it: `*` if the resources are for all apps.
     pub fn role_name(&self) -> &str {
         if self.role.is_empty() { "*" } else { &self.role }

@@ -2,4 +2,5 @@
 
 pub mod data_warnings;
 pub mod deployment_conflicts;
+pub mod machine_removal;
 pub mod removal_warnings;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use spec::wire::AgentInfo;
 use state::{RoutingScope, State, is_in_zone};
 
 use super::ingresses::IngressSummaries;
@@ -23,11 +24,20 @@ fn hosts(state: &State) -> impl Iterator<Item = String> {
 /// Returns the addresses of the connected ingresses.
 pub(crate) fn of_ingresses(state: &State, ingresses: &IngressSummaries) -> BTreeSet<IpAddr> {
     let listeners = ingresses.iter().flat_map(|(id, ingress)| [(id, ingress.http), (id, ingress.https)]);
-    let addresses = listeners.filter_map(|(id, listener)| match listener?.ip() {
-        ip if ip.is_unspecified() => Some(state.agents.get(id)?.info.ip),
-        ip => Some(ip),
+    let addresses = listeners.filter_map(|(id, listener)| {
+        let (ip, info) = (listener?.ip(), &state.agents.get(id)?.info);
+        Some(if ip.is_unspecified() {
+            of_machine(info)
+        } else {
+            [&[ip], &info.outside.public_ips[..]].concat()
+        })
     });
-    addresses.collect()
+    addresses.flatten().collect()
+}
+
+/// Returns all addresses of a machine.
+pub fn of_machine(info: &AgentInfo) -> Vec<IpAddr> {
+    [&[info.ip], &info.outside.public_ips[..], &info.outside.other_ips].concat()
 }
 
 /// Returns the hosts that should resolve to an ingress: none behind a proxy, or in a cluster on loopback.

@@ -6,11 +6,13 @@ use base::time::Timestamp;
 use spec::primitives::resources::Resources;
 use spec::wire::MachineConditions;
 use state::agent_condition::ObservedConditions;
-use state::{Agent, Presence, Scheduling, State};
+use state::{Agent, MachineWork, Presence, Scheduling, State};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
 use crate::reasons::{Advice, NamedAgent, ProblemReason, SuggestedCommand};
 use crate::waits::awaits_silent_agent;
+
+const REBOOT: &str = "a reboot";
 
 /// Returns the problems of all agents.
 pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
@@ -50,9 +52,25 @@ fn agent_problems(
     let named = || NamedAgent::new(&agent.id, name);
     // It runs, and so may its tasks.
     let refusal = agents.refusal(&agent.id).map(|reason| ProblemReason::AgentRefused(reason.to_owned()));
+    let unfinished = state.unfinished_work(agent).map(|work| {
+        let (work, command) = match work {
+            MachineWork::Reboot { .. } => (REBOOT, format!("reboot {name}")),
+            MachineWork::Removal => ("its removal", format!("machines remove {name}")),
+            MachineWork::Replacement { ssh } => {
+                ("its replacement", format!("machines replace {name} '{ssh}'"))
+            }
+        };
+        ProblemReason::Unfinished { work, command: format!("clusterctl {command}") }
+    });
+    // A machine that is away cannot be rebooted.
+    let unfinished_removal =
+        unfinished.clone().filter(|it| !matches!(it, ProblemReason::Unfinished { work: REBOOT, .. }));
     if agent.presence == Presence::Lost {
+        let has_ssh = state.machines.records.get(&agent.info.ip).is_some_and(|record| record.ssh.is_some());
         let (severity, reason) = match (refusal, agent.tasks.len()) {
             (Some(refusal), _) => (Severity::Critical, refusal),
+            (None, 0) if let Some(reason) = unfinished_removal => (Severity::Warning, reason),
+            (None, 0) if has_ssh => (Severity::Warning, ProblemReason::MachineLost(name.to_owned())),
             (None, 0) if agent.scheduling != Scheduling::Eligible => {
                 (Severity::Notice, ProblemReason::AgentGone(SuggestedCommand::Remove(named())))
             }
@@ -110,8 +128,8 @@ fn agent_problems(
         let (tasks_left, command) =
             (agent.is_draining().then(|| agent.tasks.len()), SuggestedCommand::Resume(named()));
         let reason = match silent_seconds {
-            None => ProblemReason::Closed { tasks_left, command },
-            Some(_) => ProblemReason::ClosedAndSilent { tasks_left, command },
+            None => unfinished.unwrap_or(ProblemReason::Closed { tasks_left, command }),
+            Some(_) => unfinished_removal.unwrap_or(ProblemReason::ClosedAndSilent { tasks_left, command }),
         };
         problem(Severity::Notice, ProblemCause::Scheduling, reason, Some(agent.scheduling_since))
     });

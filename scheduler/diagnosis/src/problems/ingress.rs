@@ -1,6 +1,7 @@
 //! Finds the problems of the load balancer: of ingresses, routes and certificates.
 
 use spec::app::routing::RouteOrigin;
+use spec::wire::is_public_ip;
 use state::{CertificateWarning, HostCertificateStatus, RoutingScope};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
@@ -17,10 +18,14 @@ pub(super) fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         Some(ingresses) if ingresses.values().all(|ingress| ingress.is_on_demand) => {
             [Vec::from_iter(no_ingress(view)), of_ingresses(view, ingresses), of_routes(view)].concat()
         }
-        Some(ingresses) => {
-            [of_ingresses(view, ingresses), of_routes(view), of_certificates(view), of_hosts(view, ingresses)]
-                .concat()
-        }
+        Some(ingresses) => [
+            of_ingresses(view, ingresses),
+            of_routes(view),
+            of_certificates(view),
+            of_hosts(view, ingresses),
+            Vec::from_iter(of_hook(view)),
+        ]
+        .concat(),
     }
 }
 
@@ -65,25 +70,59 @@ fn of_routes(view: ClusterView<'_>) -> Vec<Problem> {
 fn of_hosts(view: ClusterView<'_>, ingresses: &IngressSummaries) -> Vec<Problem> {
     let state = view.state;
     let mut live = host_addresses::of_ingresses(state, ingresses);
-    let public = &state.certificates.ingress.public_addresses;
-    let Some(&ingress) = public.first().or(live.last()) else { return Vec::new() };
-    live.extend(public);
-    live.extend(
-        state.agents.values().filter(|agent| view.agents.is_awaited(&agent.id)).map(|agent| agent.info.ip),
-    );
+    let declared = &state.certificates.ingress.public_addresses;
+    let mut public = ingresses.keys().filter_map(|id| state.agents.get(id)?.info.public_ingress_ips().next());
+    let Some(ingress) = public.next().or(declared.first().or(live.last()).copied()) else {
+        return Vec::new();
+    };
+    let awaited = state.agents.values().filter(|agent| view.agents.is_awaited(&agent.id));
+    live.extend(awaited.flat_map(|agent| host_addresses::of_machine(&agent.info)));
     let problems = host_addresses::checked_hosts(state, ingresses).into_iter().filter_map(|host| {
         let addresses = view.host_addresses.get(&host)?;
-        let mut strays = addresses.difference(&live).copied();
-        let dead = strays.clone().find(|ip| state.agents.values().any(|agent| agent.info.ip == *ip));
-        let reason = match dead.or(strays.next()) {
-            Some(found) => ProblemReason::HostMisdirected { found, ingress },
-            None if addresses.is_empty() => ProblemReason::HostUnresolved { ingress },
-            None => return None,
-        };
+        let has_live = !addresses.is_disjoint(&live);
+        let strays = addresses.difference(&live).copied();
+        // A declared address that stands alone is a floating one, which a machine may have had when its agent started.
+        let dead = strays.clone().filter(|ip| has_live || !declared.contains(ip)).find_map(|ip| {
+            let mut infos = state.agents.values().map(|agent| &agent.info);
+            Some((
+                ip,
+                infos.find(|info| info.ip == ip || info.outside.public_ips.contains(&ip))?.hostname.clone(),
+            ))
+        });
+        // A private address in place of a public one would take the site off the internet.
+        let instead =
+            |found| Some(ingress).filter(|ip| !has_live && (is_public_ip(*ip) || !is_public_ip(found)));
         let severity = if dead.is_some() { Severity::Warning } else { Severity::Notice };
+        let reason = match (dead, strays.clone().find(|ip| !declared.contains(ip))) {
+            (Some((found, host)), _) => {
+                ProblemReason::HostAtDeadMachine { found, host, instead: instead(found) }
+            }
+            (None, Some(found)) if instead(found).is_some() && declared.is_empty() => {
+                ProblemReason::HostMisdirected { found, ingress }
+            }
+            (None, Some(found)) => {
+                let all = declared.iter().chain([&found]).map(ToString::to_string);
+                ProblemReason::HostElsewhere { found, declared: Vec::from_iter(all).join(",") }
+            }
+            (None, None) if addresses.is_empty() => ProblemReason::HostUnresolved { ingress },
+            (None, None) => return None,
+        };
         Some(Problem::new(severity, ProblemKind::Route, host, ProblemCause::HostMisdirected, reason))
     });
     problems.collect()
+}
+
+fn of_hook(ClusterView { state, .. }: ClusterView<'_>) -> Option<Problem> {
+    let job = state.certificates.ingress.hook_job.as_ref();
+    let job = job.filter(|job| state.job(job).is_none())?;
+    let reason = ProblemReason::HookJobMissing(job.clone());
+    Some(Problem::new(
+        Severity::Warning,
+        ProblemKind::Route,
+        "ingress".to_owned(),
+        ProblemCause::HookJob,
+        reason,
+    ))
 }
 
 fn of_certificates(ClusterView { state, now, .. }: ClusterView<'_>) -> Vec<Problem> {

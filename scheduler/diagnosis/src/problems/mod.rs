@@ -11,6 +11,7 @@ mod groups;
 mod ingress;
 mod jobs;
 mod log;
+mod machines;
 mod masters;
 mod mirrors;
 mod missing_agents;
@@ -65,6 +66,8 @@ pub struct ClusterView<'a> {
     pub ingresses: Option<&'a IngressSummaries>,
     /// The apps whose visitors get errors.
     pub failing_routes: &'a crate::measured::visitor_errors::FailingRoutes,
+    /// What the loss of a machine would do.
+    pub outlook: &'a crate::forecast::Outlook,
     /// What the hosts of routes resolve to.
     pub host_addresses: &'a crate::measured::host_addresses::HostAddresses,
     /// The copies of volumes that are set aside, in the order of their owners.
@@ -99,6 +102,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
     let jobs = state.jobs.values().flat_map(|entry| job_problems(view, &run_waits, entry));
     let mut problems: Vec<Problem> = masters
         .chain(agents)
+        .chain(machines::problems(view))
         .chain(deployments)
         .chain(apps)
         .chain(ingress::problems(view))

@@ -143,6 +143,12 @@ pub enum ProblemCause {
     VisitorErrors,
     /// The last run of an app with a schedule has failed, or takes too long.
     ScheduledRun,
+    /// The tasks of a machine are expected to use more memory than it has.
+    MemoryShort,
+    /// The loss of a machine would take down an app that is meant to survive it.
+    Forecast,
+    /// The job that is to be told the ready ingresses does not exist.
+    HookJob,
 }
 
 impl ProblemCause {
@@ -196,6 +202,9 @@ impl ProblemCause {
             Self::SnapshotLimit => "snapshots of a volume are close to a limit",
             Self::VisitorErrors => "visitors get errors",
             Self::ScheduledRun => "a scheduled run has failed or takes too long",
+            Self::MemoryShort => "tasks need more memory than the machine has",
+            Self::Forecast => "app would not survive the loss of its machine",
+            Self::HookJob => "the hook job does not exist",
             Self::Failover => "volume has failed over",
             Self::Mirror => "mirror of a volume is behind or is needed",
             Self::CopySetAside => "copy of a volume waits for a decision",
@@ -239,6 +248,9 @@ impl Problem {
         reason: ProblemReason,
     ) -> Self {
         let command = match (cause, kind) {
+            (ProblemCause::Forecast, _) => "clusterctl machines forecast".to_owned(),
+            (ProblemCause::MemoryShort, _) => "clusterctl machines".to_owned(),
+            (ProblemCause::HookJob, _) => "clusterctl ingress show".to_owned(),
             (ProblemCause::RouteNotServed, _) => format!("clusterctl routes {name}"),
             (ProblemCause::VisitorErrors | ProblemCause::ScheduledRun, _) => {
                 format!("clusterctl logs {name} --tail 50")

@@ -79,6 +79,11 @@ pub enum ProblemReason {
          where agents have capacity. If it never comes back, `{0}` forgets it"
     )]
     AgentLost(SuggestedCommand),
+    #[error(
+        "it is lost: unless its machine is off, check it, since its tasks may still run there. If it never comes back, \
+         `clusterctl machines replace {0} ssh://HOST` puts a new one in its place, and `machines remove` only takes it out"
+    )]
+    MachineLost(String),
     #[error("it is lost, with 1 task; if its machine is off, `{0}` starts it elsewhere if it can move")]
     LostWithTask(SuggestedCommand),
     #[error("it is lost, with {1} tasks; if its machine is off, `{0}` starts those elsewhere that can move")]
@@ -110,6 +115,22 @@ pub enum ProblemReason {
     Closed { tasks_left: Option<usize>, command: SuggestedCommand },
     #[error("{} and is not responding; once it is back, `{command}` gives it tasks again", closed_text(*.tasks_left))]
     ClosedAndSilent { tasks_left: Option<usize>, command: SuggestedCommand },
+    #[error("it is drained for {work}; if that was interrupted, `{command}` continues it")]
+    Unfinished { work: &'static str, command: String },
+    #[error(
+        "going by what they have used, its tasks need {expected_mib} MiB, and it has {mib}; to do: `clusterctl rebalance` moves \
+         those that fit elsewhere. If none does, add a machine"
+    )]
+    MemoryShort { expected_mib: u64, mib: u64 },
+    #[error(
+        "if {host} is lost, it has no room at its mirror: it {shortage}; to do: free memory there, or choose another machine for \
+         the mirror"
+    )]
+    FailoverWithoutRoom { host: String, shortage: String },
+    #[error(
+        "all its {tasks} tasks are on {host}, so it is down if that is lost; `clusterctl rebalance` spreads them"
+    )]
+    ReplicasTogether { host: String, tasks: usize },
     #[error("{reason}; {owner} stays: {stays}")]
     TaskStays { reason: Box<Self>, owner: Owner, stays: StayReason },
 
@@ -187,6 +208,20 @@ pub enum ProblemReason {
          lead there, declare it with `clusterctl ingress set --public-addresses {found}`"
     )]
     HostMisdirected { found: std::net::IpAddr, ingress: std::net::IpAddr },
+    #[error(
+        "it resolves to {found}, the address of {host}, where no ingress is connected; to do: {}. A hook job can do that by itself",
+        .instead.map_or_else(|| "remove this DNS record".to_owned(), |ip| format!("point it at {ip}"))
+    )]
+    HostAtDeadMachine { found: std::net::IpAddr, host: String, instead: Option<std::net::IpAddr> },
+    #[error(
+        "it resolves to {found}, which no machine has; to do: if the address leads to an ingress, as through NAT or a balancer, \
+         declare it with `clusterctl ingress set --public-addresses {declared}`. Otherwise remove this DNS record"
+    )]
+    HostElsewhere { found: std::net::IpAddr, declared: String },
+    #[error(
+        "its hook job {0} does not exist, so nothing is told which machines are ready; to do: save the job again"
+    )]
+    HookJobMissing(JobId),
     #[error("{}", certificate_text(.0))]
     Certificate(Box<HostCertificateStatus>),
 

@@ -3,10 +3,12 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+use base::limits::AGENT_ADDRESSES_MAX;
 use spec::app::check_role;
 use spec::app::devices::check_devices;
 use spec::wire::{
-    AgentInfo, Fence, FenceCheck, Hello, VERSION, VERSION_0_2, VERSION_0_3, VERSION_MIN, check_attributes,
+    AgentInfo, Fence, FenceCheck, Hello, OutsideAccess, VERSION, VERSION_0_2, VERSION_0_3, VERSION_MIN,
+    check_attributes,
 };
 use state::feasibility::{OLD_PROTOCOL, RUNS_SINCE, speaks};
 use state::{FeatureLevel, State};
@@ -112,10 +114,16 @@ pub fn add_older_protocol(hello: &mut Hello) {
 /// Removes from an agent's description what masters of `level` could not read in the log. If there was anything, returns the level
 /// at which the agent has to register again.
 pub fn limit_to_level(hello: &mut Hello, level: FeatureLevel) -> Option<FeatureLevel> {
-    if level.since_0_5() {
+    if level.since_0_6() {
         return None;
     }
-    let later = (!std::mem::take(&mut hello.info.architectures).is_empty()).then_some(FeatureLevel::LEVEL_17);
+    let latest = (std::mem::take(&mut hello.info.outside) != OutsideAccess::default())
+        .then_some(FeatureLevel::LEVEL_18);
+    if level.since_0_5() {
+        return latest;
+    }
+    let has_architectures = !std::mem::take(&mut hello.info.architectures).is_empty();
+    let later = has_architectures.then_some(FeatureLevel::LEVEL_17).or(latest);
     if level.since_0_3() {
         return later;
     }
@@ -158,6 +166,9 @@ fn info_error(info: &AgentInfo) -> Option<String> {
     }
     if info.architectures.join(",").len() > NAME_BYTES_MAX {
         return Some(format!("the list of its architectures has more than {NAME_BYTES_MAX} bytes"));
+    }
+    if info.outside.public_ips.len() + info.outside.other_ips.len() > AGENT_ADDRESSES_MAX {
+        return Some(format!("it has more than {AGENT_ADDRESSES_MAX} addresses"));
     }
     if let Some(error) = check_role(info.role_name()).err() {
         return Some(error);
@@ -279,12 +290,14 @@ mod tests {
             (FeatureLevel::STORED_APPS, 0, "", Some(FeatureLevel::LEVEL_15)),
             (FeatureLevel::LEVEL_15, 1, "public", Some(FeatureLevel::LEVEL_17)),
             (FeatureLevel::LEVEL_16, 1, "public", Some(FeatureLevel::LEVEL_17)),
-            (FeatureLevel::LEVEL_17, 1, "public", None),
+            (FeatureLevel::LEVEL_17, 1, "public", Some(FeatureLevel::LEVEL_18)),
+            (FeatureLevel::LEVEL_18, 1, "public", None),
         ] {
             let mut hello = hello_of(VERSION, "0.3.0");
             (hello.info.fixed_ports, hello.info.role) = (vec![(80, 80)], "public".to_owned());
             hello.info.devices = vec![gpu()];
             hello.info.architectures = vec!["amd64".to_owned()];
+            hello.info.outside.has_firewall = true;
             let awaited = limit_to_level(&mut hello, level);
             let info = hello.info;
             assert_eq!((awaited, info.fixed_ports.len(), info.role.as_str()), (expected, ports, role));

@@ -24,6 +24,8 @@ pub struct AppLoads {
     pub peaks: ArcSwap<BTreeMap<AppId, UsePeaks>>,
     /// The apps whose visitors get errors.
     pub failing_routes: ArcSwap<FailingRoutes>,
+    /// What the loss of a machine would do.
+    pub outlook: ArcSwap<diagnosis::forecast::Outlook>,
     /// What the autoscaler has last found for each app with `autoscale`.
     pub findings: ArcSwap<BTreeMap<AppId, ScaleFinding>>,
 }

@@ -1,4 +1,5 @@
-//! Measures the load of apps while this master leads: it records their history, and proposes what the autoscaler decides.
+//! Measures the load of apps while this master leads: it records their history, proposes what the autoscaler decides and the
+//! estimates of their memory, and forecasts the loss of machines.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use diagnosis::measured::load_history::LoadHistory;
 use diagnosis::problems::rollbacks_for_visitors;
 use futures_util::future::join_all;
 use planner::autoscaling::Autoscaler;
-use state::{Command, Outcome, ScaleDecision};
+use planner::memory_estimates::MemoryEstimator;
+use state::{Command, MachineCommand, Outcome, ScaleDecision};
 use system::clock::now;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
@@ -39,6 +41,7 @@ pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
             cluster.loads.history().forget_peaks();
             cluster.loads.peaks.store(Arc::default());
             cluster.loads.findings.store(Arc::default());
+            cluster.loads.outlook.store(Arc::default());
             cluster.loads.failing_routes.store(Arc::default());
         }
     };
@@ -66,6 +69,10 @@ async fn lead(cluster: &Arc<MasterContext>) {
         };
         join_all(decisions.into_iter().map(|(app, decision)| propose(cluster, app, decision))).await;
         roll_back(cluster).await;
+        if !memory.estimates.is_empty() {
+            let estimates = MachineCommand::Estimate(std::mem::take(&mut memory.estimates));
+            let _decided_again = cluster.propose(Command::Machine(estimates)).await;
+        }
     }
 }
 
@@ -98,6 +105,9 @@ async fn propose(cluster: &MasterContext, app: AppId, decision: ScaleDecision) {
 #[derive(Debug, Default)]
 struct LoadMemory {
     autoscaler: Autoscaler,
+    estimator: MemoryEstimator,
+    /// Those that are to be proposed.
+    estimates: Vec<(AppId, Option<u64>)>,
     /// The reports of the last rounds, the oldest first.
     recent: VecDeque<Arc<IngressReports>>,
     /// The time of the last point in the history, and the reports then.
@@ -129,9 +139,18 @@ impl LoadMemory {
         let reports = cluster.ingresses.load_full();
         let (_, earlier) = self.recorded.replace((elapsed, reports.clone())).unwrap_or_default();
         let mut history = cluster.loads.history();
-        with_meter(cluster, &earlier, &reports, |meter| history.record(meter));
+        self.estimates = with_meter(cluster, &earlier, &reports, |meter| {
+            history.record(meter);
+            let (state, now) = meter.moment();
+            self.estimator
+                .decide(state, now, |app| meter.tasks(app).iter().map(|(_, used)| used.mem_bytes >> 20).max())
+        });
         cluster.loads.peaks.store(Arc::new(history.peaks()));
         cluster.loads.failing_routes.store(Arc::new(history.failing_routes(&cluster.state(), now())));
+        drop(history);
+        let conditions = cluster.observed_conditions();
+        let options = cluster.options.control.plan_options(conditions.of_agents(), now());
+        cluster.loads.outlook.store(Arc::new(diagnosis::forecast::outlook(&cluster.state(), options)));
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod control_driver;
 pub mod expiry_driver;
+pub mod front_door_driver;
 pub mod load_driver;
 pub mod log_shipping;
 pub mod problem_reporter;

@@ -77,6 +77,7 @@ async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
             set_aside: &cluster.volumes.set_aside.load(),
             volume_findings: &cluster.volumes.findings.load(),
             failing_routes: &cluster.loads.failing_routes.load(),
+            outlook: &cluster.loads.outlook.load(),
             host_addresses: &cluster.host_addresses.load(),
             blocked_transfers: &cluster.transfers.blocked(),
             masters: &masters,

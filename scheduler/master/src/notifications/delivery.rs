@@ -105,16 +105,27 @@ pub(super) async fn deliver(
     result
 }
 
+/// Whether people may be able to open this address of a master: it is a name, a public address, or on their own machine.
+fn is_outer(address: &str) -> bool {
+    address
+        .parse()
+        .map_or(true, |at: std::net::SocketAddr| at.ip().is_loopback() || spec::wire::is_public_ip(at.ip()))
+}
+
 async fn attempt(cluster: &MasterContext, channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
     let key = cluster.tls.cluster_key().ok_or("the leader does not have the cluster key")?;
     let url =
         key.open(URL_PURPOSE, &channel.sealed_url).ok_or("its URL was encrypted with another cluster key")?;
     let url = String::from_utf8(url)?;
+    let api_host = cluster.state().certificates.ingress.api_host.clone();
     let envelope = Envelope {
         message,
         channel,
         cluster: cluster.options.label.as_ref().map_or("Gantry", |label| &label.text),
-        master_url: &cluster.options.advertised_url(),
+        master_url: &api_host
+            .as_ref()
+            .map_or_else(|| cluster.options.advertised_url(), |host| format!("https://{host}")),
+        is_url_inner: api_host.is_none() && !is_outer(&cluster.options.advertised_http),
         now: now(),
     };
     let limit = match channel.kind {

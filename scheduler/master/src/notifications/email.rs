@@ -96,7 +96,7 @@ impl MailServer {
     }
 
     pub(super) async fn send(self, envelope: Envelope<'_>) -> Result<(), MailError> {
-        let body = format!("{}\n\n{}\n", envelope.text(BODY_BYTES_MAX, str::to_owned), envelope.link());
+        let body = format!("{}\n\n{}\n", envelope.text(BODY_BYTES_MAX, str::to_owned), envelope.footer());
         let id = format!("<{}@{}>", envelope.id(), self.domain);
         let mail = self.headers.message_id(Some(id)).subject(envelope.title()).body(body)?;
         let opening =

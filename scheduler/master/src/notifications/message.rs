@@ -39,6 +39,8 @@ pub(super) struct Envelope<'a> {
     pub channel: &'a Channel,
     pub cluster: &'a str,
     pub master_url: &'a str,
+    /// Whether that address is only on the cluster's network.
+    pub is_url_inner: bool,
     pub now: Timestamp,
 }
 
@@ -138,6 +140,11 @@ impl Envelope<'_> {
             0 => text.trim_end().to_owned(),
             more => format!("{text}and {more} more"),
         }
+    }
+
+    /// Returns the last line of a message for people.
+    pub(super) fn footer(self) -> String {
+        if self.is_url_inner { "The web UI has more: clusterctl ui".to_owned() } else { self.link() }
     }
 
     /// Returns the page of the only alert, or else the overview.

@@ -63,7 +63,7 @@ pub(super) fn request(
 
 /// Chats interpret no markup in a code block, and without backticks nothing ends it early.
 fn code_block(envelope: Envelope<'_>, limit: usize, escape: impl Fn(&str) -> String) -> String {
-    let framed = |text: &str| format!("```\n{text}\n```\n{}", envelope.link());
+    let framed = |text: &str| format!("```\n{text}\n```\n{}", envelope.footer());
     framed(&envelope.text(limit.saturating_sub(framed("").len()), |line| escape(&line.replace('`', "'"))))
 }
 

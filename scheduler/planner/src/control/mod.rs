@@ -95,6 +95,25 @@ pub struct ControlSettings {
     pub agent_timeout_millis: u64,
 }
 
+impl ControlSettings {
+    /// Returns the options of a plan that is only looked at.
+    pub fn plan_options<'a>(
+        &self,
+        conditions: &'a state::agent_condition::AgentConditions,
+        now: Timestamp,
+    ) -> crate::placement::PlanOptions<'a> {
+        crate::placement::PlanOptions {
+            policy: self.placement,
+            tasks_per_agent: self.tasks_per_agent,
+            conditions,
+            failed: &[],
+            pre_pulled: &[],
+            now,
+            seed: 0,
+        }
+    }
+}
+
 impl Default for ControlSettings {
     fn default() -> Self {
         Self {

@@ -115,6 +115,8 @@ pub(super) struct AgentLoad {
     pub(super) capacity: Resources,
     /// Number of tasks on the agent.
     pub(super) tasks: u64,
+    /// See [`Agent::unreserved_mib`].
+    pub(super) unreserved_mib: u64,
 }
 
 impl AgentLoad {
@@ -125,7 +127,12 @@ impl AgentLoad {
         let tasks_left = if is_hollow { u64::MAX } else { u64::from(tasks_max).saturating_sub(tasks) };
         let ports = ports::free_count(agent) as u64;
         let available = Amounts { tasks: tasks_left, resources: agent.free(), ports };
-        Self { available, capacity: agent.info.capacity, tasks }
+        Self { available, capacity: agent.info.capacity, tasks, unreserved_mib: agent.unreserved_mib }
+    }
+
+    /// Returns the MiB that the agent would lack with a task that is expected to use so many.
+    pub(super) fn lacking_mib(&self, expected_mib: u64) -> u64 {
+        (self.unreserved_mib + expected_mib).saturating_sub(self.available.resources.mem_mib)
     }
 }
 
@@ -374,6 +381,7 @@ impl AgentIndex {
         &mut self,
         position: usize,
         requirements: &Requirements,
+        unreserved_mib: u64,
         ports: &[u16],
         devices: &[u16],
     ) {
@@ -411,6 +419,7 @@ impl AgentIndex {
         planned_load.per_agent.extend(requirements.per_agent.clone());
         load.available = load.available.zip(&amounts, u64::saturating_sub);
         load.tasks += 1;
+        load.unreserved_mib += unreserved_mib;
         let block = &mut self.blocks[position / BLOCK_AGENTS];
         // `max_available` stays a valid upper bound; it is computed again when the plan is done.
         block.min_available = block.min_available.zip(&load.available, u64::min);

@@ -124,6 +124,7 @@ fn is_sibling(state: &State, new: Template<'_>, task: &TaskId) -> bool {
 /// Computes the rank of an agent.
 struct Ranker<'p> {
     asked: &'p Resources,
+    unreserved_mib: u64,
     order: RankOrder,
     siblings: Siblings<'p>,
     /// Positions of the agents on which tasks of the app have failed recently, with the number of failures in a
@@ -146,8 +147,12 @@ impl Ranker<'_> {
         let before = coarse.and_then(|_| coarse_spread::before_small_load(index, position));
         let failures = self.failed.iter().find(|(failed, _)| *failed == position);
         let failures = failures.map_or(0, |(_, failures)| *failures);
-        let app =
-            AppOnAgent { siblings: siblings.unwrap_or(0), failures, instances: self.siblings.instances };
+        let app = AppOnAgent {
+            siblings: siblings.unwrap_or(0),
+            failures,
+            instances: self.siblings.instances,
+            unreserved_mib: self.unreserved_mib,
+        };
         let score = policy.score(before.unwrap_or(now), self.asked, &app);
         // Among equals, agents that get tasks of this plan anyway come first, which saves messages.
         let tie = if before.is_some() { 0 } else { policy.tie_break(seed, position) };
@@ -228,6 +233,7 @@ impl<'p> Candidates<'p> {
         failed: Vec<(usize, u32)>,
         counts: &PlanCounts,
         count: usize,
+        unreserved_mib: u64,
     ) -> Self {
         let unranked_group = |group| {
             Reverse((eligible.group_task_count(counts, group), splitmix64(order.seed, group as u64), group))
@@ -236,7 +242,13 @@ impl<'p> Candidates<'p> {
         Self {
             eligible,
             ranked_wanted: order.policy.ranked_for(count) + failed.len(),
-            ranker: Ranker { asked: &eligible.requirements.amounts.resources, order, siblings, failed },
+            ranker: Ranker {
+                asked: &eligible.requirements.amounts.resources,
+                unreserved_mib,
+                order,
+                siblings,
+                failed,
+            },
             ranked_count: 0,
             ranked: BTreeMap::new(),
             unranked: unranked.collect::<Vec<_>>().into(),

@@ -66,6 +66,7 @@ pub(super) fn before_small_load(index: &AgentIndex, position: usize) -> Option<&
     let Resources { cpus_milli, mem_mib, disk_mib, gpus } =
         before.available.resources.minus(&now.available.resources);
     let cpus_milli = cpus_milli.saturating_add(TASK_CPUS_MILLI * (now.tasks - before.tasks));
+    let mem_mib = mem_mib + now.unreserved_mib - before.unreserved_mib;
     let is_small = |added: u64, capacity: u64| added.saturating_mul(SMALL_LOAD_DIVISOR) <= capacity;
     let is_all_small = gpus == 0
         && is_small(cpus_milli, before.capacity.cpus_milli)

@@ -254,7 +254,11 @@ impl<'a> Planner<'a> {
             self.options.failed.iter().filter(|(id, _)| *id == app.id).flat_map(|(_, agents)| agents);
         let failed = Vec::from_iter(failed.filter(|(_, count)| *count > 1).map(|(agent, _)| agent));
         let homes = state.project_homes(app).into_iter().chain(planned(false));
-        let homes = Vec::from_iter(homes.filter(|home| !failed.contains(home)).cloned());
+        let expected_mib = app.resources().mem_mib + self.unreserved_mib(app.template(), &requirements);
+        let has_room = |home: &AgentId| {
+            self.index.position_of(home).is_some_and(|at| self.index.load(at).lacking_mib(expected_mib) == 0)
+        };
+        let homes = Vec::from_iter(homes.filter(|home| !failed.contains(home) && has_room(home)).cloned());
         match required {
             Some(agent) => self.place_template(demand, requirements.only_on(&agent), &[]),
             // Its first task chooses for the others.
@@ -387,7 +391,9 @@ impl<'a> Planner<'a> {
             .chain(&self.failed)
             .filter_map(|(agent, failures)| Some((self.index.position_of(agent)?, *failures)))
             .collect();
-        let mut candidates = Candidates::new(eligible, order, siblings, failed, plan_counts, count as usize);
+        let unreserved_mib = self.unreserved_mib(template, requirements);
+        let mut candidates =
+            Candidates::new(eligible, order, siblings, failed, plan_counts, count as usize, unreserved_mib);
         for placed in 0..count {
             let salt = splitmix64(seed, u64::from(placed));
             let found = candidates.next(self.index, plan_counts);
@@ -399,7 +405,7 @@ impl<'a> Planner<'a> {
             let Some((candidate, host_ports, devices)) = allocated else {
                 return placed;
             };
-            self.index.place_task(candidate.position, requirements, &host_ports, &devices);
+            self.index.place_task(candidate.position, requirements, unreserved_mib, &host_ports, &devices);
             self.coarse.iter_mut().for_each(|coarse| coarse.on_placed(self.index, candidate.position));
             eligible.count_task(plan_counts, candidate.position);
             self.plan.placements.push(Placement {
@@ -412,6 +418,11 @@ impl<'a> Planner<'a> {
             candidates.on_placed(candidate, self.index, plan_counts);
         }
         count
+    }
+
+    fn unreserved_mib(&self, template: Template<'_>, requirements: &Requirements) -> u64 {
+        let has_estimate = !self.state.memory_estimates.is_empty() && !requirements.is_for_run();
+        if has_estimate { self.state.unreserved_mib(template.id(), template.resources().mem_mib) } else { 0 }
     }
 
     /// Returns the task counts that the constraints of the app depend on, as they are in the state.

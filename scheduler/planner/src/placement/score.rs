@@ -23,6 +23,9 @@
 //! agents without a failure. After more than [`FAILURES_MAX`] failures in a row the agent comes after all others, as it does
 //! after the first failure for runs of jobs and for tasks with GPUs, which do not spread.
 //!
+//! Memory counts as it is expected to be used, if that is more than is reserved. An agent that would lack some comes after those
+//! that have enough, and the less it lacks the better.
+//!
 //! Otherwise GPUs come first with either policy. For tasks without GPUs, agents with free GPUs come last.
 //! Tasks with GPUs are packed: the agent with the fewest GPUs left comes first, since a GPU is not shared and
 //! a task with eight of them needs them on one agent. Among agents with equally few left, the one that
@@ -70,6 +73,9 @@ const PACK_RANKED_MIN: usize = 1024;
 /// which the task fits comes first.
 const AVOIDED_WEIGHT: u64 = 1 << 62;
 
+/// Weight of an agent that is expected to run out of memory: more than any score of one that is not.
+const SHORT_WEIGHT: u64 = AVOIDED_WEIGHT / 2;
+
 /// What an app and an agent have to do with each other.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AppOnAgent {
@@ -79,6 +85,8 @@ pub(super) struct AppOnAgent {
     pub(super) failures: u32,
     /// Number of instances that the app wants; 0 for runs of jobs.
     pub(super) instances: u32,
+    /// The MiB that a task is expected to use beyond its reservation.
+    pub(super) unreserved_mib: u64,
 }
 
 impl AppOnAgent {
@@ -150,6 +158,20 @@ impl PlacementPolicy {
 
     /// Returns the score of an agent for one more task with the resources `requested`.
     pub(super) fn score(self, load: &AgentLoad, requested: &Resources, app: &AppOnAgent) -> u64 {
+        if load.unreserved_mib == 0 && app.unreserved_mib == 0 {
+            return self.score_as_reserved(load, requested, app);
+        }
+        let expected = Resources { mem_mib: requested.mem_mib + app.unreserved_mib, ..*requested };
+        let lacking_mib = load.lacking_mib(expected.mem_mib);
+        if lacking_mib > 0 {
+            return SHORT_WEIGHT + lacking_mib + app.avoided(requested);
+        }
+        let mut load = *load;
+        load.available.resources.mem_mib -= load.unreserved_mib;
+        self.score_as_reserved(&load, &expected, app)
+    }
+
+    fn score_as_reserved(self, load: &AgentLoad, requested: &Resources, app: &AppOnAgent) -> u64 {
         let used = || gpus(load, requested) + spread(load, requested);
         let score = match self {
             Self::First => app.failure(),

@@ -18,6 +18,7 @@ fn grouped(cluster: &TestCluster, count: usize) -> (Vec<ProblemGroup>, usize) {
         set_aside: &[],
         volume_findings: &[],
         failing_routes: const { &std::collections::BTreeMap::new() },
+        outlook: const { &std::collections::BTreeMap::new() },
         host_addresses: const { &std::collections::BTreeMap::new() },
         blocked_transfers: &[],
         masters: &[],

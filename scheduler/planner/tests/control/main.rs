@@ -6,6 +6,7 @@ mod causes;
 mod convergence;
 mod gangs;
 mod indexed;
+mod machines;
 mod migrate;
 mod per_agent;
 mod pods;

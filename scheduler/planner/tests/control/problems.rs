@@ -39,6 +39,7 @@ fn found_with(cluster: &TestCluster, is_public: bool, agents: &ObservedCondition
         set_aside: &[],
         volume_findings: &[],
         failing_routes: const { &std::collections::BTreeMap::new() },
+        outlook: const { &std::collections::BTreeMap::new() },
         host_addresses: const { &std::collections::BTreeMap::new() },
         blocked_transfers: &[],
         masters: &[],

@@ -280,6 +280,7 @@ pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
         volume_findings: cluster.volumes.findings.load().to_vec(),
         host_addresses: cluster.host_addresses.load_full(),
         blocked_transfers: cluster.transfers.blocked(),
+        outlook: cluster.loads.outlook.load_full(),
         peaks: cluster.loads.peaks.load_full(),
         failing_routes: cluster.loads.failing_routes.load_full(),
         autoscaling: cluster.loads.findings.load_full(),

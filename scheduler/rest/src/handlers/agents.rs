@@ -5,9 +5,13 @@ use api::{AgentDetails, OneAgent, RebalanceStep};
 use axum::http::StatusCode;
 use base::ids::{AgentId, TaskId};
 use diagnosis::changes::removal_warnings::{self, AgentWithdrawal};
+use diagnosis::forecast::shortages_without;
 use planner::placement::AgentIndex;
 use planner::rebalance::{restart_risk, would_spread};
-use state::{Agent, Command, Presence, RefusalReason, SchedulingChange, State, Task};
+use state::{
+    Agent, Command, MachineCommand, MachineRecord, MachineWork, Presence, RefusalReason, SchedulingChange,
+    State, Task,
+};
 use system::clock::now;
 use views::json::agent::{agent_details, agent_tasks};
 use views::json::measured_agents::MeasuredAgents;
@@ -54,7 +58,16 @@ pub(crate) async fn schedule(
     let (agent, before) = (AgentId::new(id), api.cluster.state());
     let warnings = match change {
         SchedulingChange::Cordon => removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Cordon),
-        SchedulingChange::Drain { .. } => removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Stop),
+        SchedulingChange::Drain { .. } => {
+            let conditions = api.cluster.observed_conditions();
+            let options = changes::plan_options(api, conditions.of_agents());
+            let shortages = before.agents.get(&agent).map(|agent| shortages_without(&before, agent, options));
+            [
+                removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Stop),
+                shortages.unwrap_or_default(),
+            ]
+            .concat()
+        }
         SchedulingChange::Resume => Vec::new(),
     };
     changes::execute(api, Command::SetScheduling { agent, change }).await?;
@@ -62,14 +75,27 @@ pub(crate) async fn schedule(
 }
 
 /// With `deadline`, in seconds, tasks that the agent still has after that time are ended. With `moveVolumes`, its persistent volumes
-/// move as well.
+/// move as well. With `reboot`, the machine's record says what the drain is for.
 pub(crate) async fn drain(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let change = SchedulingChange::Drain { timeout_millis: drain_timeout(request)? };
     let staying = match request.query.flag("moveVolumes", false) {
         true => volumes::move_all_from(api, &AgentId::new(id)).await?,
         false => Vec::new(),
     };
+    let state = api.cluster.state();
+    if let Some(agent) = state.agents.get(&AgentId::new(id)).filter(|agent| !agent.is_draining())
+        && state.feature_level().since_0_6()
+        && request.query.flag("reboot", false)
+    {
+        let unfinished = Some(MachineWork::Reboot { was_cordoned: agent.is_cordoned() });
+        describe(api, agent.info.ip, MachineRecord { unfinished, ..MachineRecord::default() }).await?;
+    }
     Ok(response::with_warnings(schedule(api, request, id, change).await?, &staying))
+}
+
+/// Sets the given fields in the record of a machine.
+pub(super) async fn describe(api: &ApiContext, ip: std::net::IpAddr, record: MachineRecord) -> ApiResult<()> {
+    changes::execute(api, Command::Machine(MachineCommand::Describe { ip, record })).await.map(drop)
 }
 
 /// `GET /v1/rebalance`. It names one app at a time, because each restart changes where the next app fits best.
@@ -93,7 +119,7 @@ pub(crate) fn rebalance_step(api: &ApiContext, request: &ApiRequest) -> ApiResul
     Ok(response::ok(&step))
 }
 
-fn drain_timeout(request: &ApiRequest) -> ApiResult<Option<u64>> {
+pub(super) fn drain_timeout(request: &ApiRequest) -> ApiResult<Option<u64>> {
     let Some(text) = request.query.get("deadline") else { return Ok(None) };
     let seconds = text.parse::<u32>();
     let seconds = seconds.map_err(|_| {
@@ -153,7 +179,11 @@ fn is_silent_or_lost(api: &ApiContext, id: &AgentId) -> ApiResult<bool> {
 }
 
 /// Declares an agent lost, and removes these of its tasks.
-async fn expunge_tasks(api: &ApiContext, id: &AgentId, is_removed: impl Fn(&Task) -> bool) -> ApiResult<()> {
+pub(super) async fn expunge_tasks(
+    api: &ApiContext,
+    id: &AgentId,
+    is_removed: impl Fn(&Task) -> bool,
+) -> ApiResult<()> {
     changes::execute(api, Command::MarkAgentLost { id: id.clone() }).await?;
     let state = api.cluster.state();
     let removed = state.tasks_on(id).filter(|task| is_removed(task));

@@ -310,16 +310,7 @@ pub(super) fn plan_options<'a>(
     api: &ApiContext,
     conditions: &'a state::agent_condition::AgentConditions,
 ) -> PlanOptions<'a> {
-    let control = &api.cluster.options().control;
-    PlanOptions {
-        policy: control.placement,
-        tasks_per_agent: control.tasks_per_agent,
-        conditions,
-        failed: &[],
-        pre_pulled: &[],
-        now: now(),
-        seed: 0,
-    }
+    api.cluster.options().control.plan_options(conditions, now())
 }
 
 /// Answers what a change would do, without proposing it. That may take long, also for a small document: it may ask for thousands

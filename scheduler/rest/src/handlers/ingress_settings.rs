@@ -1,4 +1,4 @@
-//! Handlers of Gantry's own `/v1/ingress`: the proxies in front of the ingresses, and the host of the API.
+//! Handlers of Gantry's own `/v1/ingress`: the proxies in front of the ingresses, the host of the API, and the hook job.
 
 use std::net::IpAddr;
 
@@ -48,7 +48,23 @@ fn changed(cluster: &MasterContext, change: IngressSettingsInfo) -> Result<Ingre
         settings.api_host =
             (!host.is_empty()).then(|| api_host(cluster, host.to_ascii_lowercase())).transpose()?;
     }
+    if let Some(job) = change.hook_job {
+        let known = || state.jobs.get_key_value(job.as_str()).map(|(id, _)| id.clone());
+        let missing = || format!("There is no job '{job:.100}'; `clusterctl jobs --save FILE` saves one");
+        settings.hook_job = (!job.is_empty()).then(|| known().ok_or_else(missing)).transpose()?;
+    }
     let ingresses = cluster.ingresses.load();
+    // Only agents of 0.6 say where visitors reach them, so the hook would drop the others.
+    let is_unlisted =
+        |id: &&_| state.agents.get(*id).is_some_and(|agent| agent.info.outside.ingress.is_none());
+    let unlisted =
+        ingresses.iter().filter(|(_, report)| !report.is_on_demand).map(|(id, _)| id).find(is_unlisted);
+    if let Some(old) = unlisted.filter(|_| settings.hook_job.is_some()) {
+        return Err(format!(
+            "The hook job would not be told of the ingress on {}: upgrade it to 0.6 first",
+            state.host_of(old)
+        ));
+    }
     let mut agents = ingresses
         .iter()
         .filter(|(_, report)| !report.is_on_demand)

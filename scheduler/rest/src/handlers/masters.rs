@@ -38,7 +38,7 @@ pub(crate) async fn statuses(api: &ApiContext) -> Result<Vec<MasterStatus>, Comm
     listed.unwrap_or(Err(CommandError::ReadTimedOut))
 }
 
-async fn statuses_or_503(api: &ApiContext) -> ApiResult<Vec<MasterStatus>> {
+pub(super) async fn statuses_or_503(api: &ApiContext) -> ApiResult<Vec<MasterStatus>> {
     statuses(api).await.map_err(|error| ApiError::read_barrier_failed(&error))
 }
 

@@ -94,6 +94,11 @@ pub(crate) async fn disable(api: &ApiContext, request: &ApiRequest, id: &str) ->
 
 /// `POST /v1/volumes/{taskId}/failover`.
 pub(crate) async fn fail_over(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    switch(api, id, request.query.flag("machineIsOff", false), request.query.flag("force", false)).await
+}
+
+/// Begins a failover.
+pub(super) async fn switch(api: &ApiContext, id: &str, is_machine_off: bool, is_forced: bool) -> ApiResult {
     let claim = find(api, id)?;
     let state = api.cluster.unrestricted().state();
     let set = state.volume(&claim);
@@ -110,14 +115,14 @@ pub(crate) async fn fail_over(api: &ApiContext, request: &ApiRequest, id: &str) 
         )));
     }
     let is_disk_dead = api.cluster.observed_conditions().is_disk_dead(&claim.agent);
-    let ground = match (request.query.flag("machineIsOff", false), is_away(&claim.agent)) {
+    let ground = match (is_machine_off, is_away(&claim.agent)) {
         // A machine that was switched off a moment ago still seems to respond.
         (true, is_away) if is_away || is_disk_dead => {
             FailoverGround::MachineOff(set.tasks().map(|task| task.id.clone()).collect())
         }
         (false, true) => set.check_leases().map(|()| FailoverGround::Request).map_err(conflict)?,
         // Also what a repeated request meets, which would otherwise fail over again.
-        (_, false) if !request.query.flag("force", false) && !is_disk_dead => {
+        (_, false) if !is_forced && !is_disk_dead => {
             return Err(ApiError::conflict(format!(
                 "Agent {} responds, so `clusterctl volumes move VOLUME` can go to the mirror without a loss. If the data there is damaged, \
                  add `--force`",

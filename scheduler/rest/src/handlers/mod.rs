@@ -21,6 +21,7 @@ pub(crate) mod jobs;
 pub(crate) mod log_search;
 pub(crate) mod log_shipping;
 pub(crate) mod logs;
+pub(crate) mod machines;
 pub(crate) mod masters;
 pub(crate) mod metrics;
 pub(crate) mod mirrors;

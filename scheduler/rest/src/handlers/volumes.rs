@@ -206,7 +206,9 @@ const NO_TARGET: &str = "No other agent can take the task with its volumes. `clu
 fn chosen_target(api: &ApiContext, claim: &VolumeClaim) -> Option<AgentId> {
     let cluster = api.cluster.unrestricted();
     let (state, conditions) = (cluster.state(), cluster.agent_conditions().borrow().clone());
-    let runtime = state.definition_of_claim(claim)?.runtime();
+    let runtime = state
+        .definition_of_claim(claim)
+        .map_or(spec::task::runtime::RuntimeKind::Process, |app| app.runtime());
     let is_open =
         |agent: &Agent| conditions.get(&agent.id).is_none_or(|it| it.reason_against(runtime).is_none());
     state.target_for_claim(claim, is_open).map(|agent| agent.id.clone())

@@ -19,6 +19,10 @@ const HELP: &[(&str, &str)] = &[
         "gantry_agent_memory_bytes",
         "Memory of an agent: its capacity, what tasks have reserved, what the machine uses.",
     ),
+    (
+        "gantry_agent_memory_expected_bytes",
+        "Memory that the tasks of an agent have reserved or, if they state none, are expected to use.",
+    ),
     ("gantry_agent_schedulable", "Whether an agent gets new tasks: 0 while it is cordoned or drained."),
     ("gantry_agent_sessions", "Agents that are connected to this master."),
     ("gantry_agent_tasks", "Tasks on an agent."),

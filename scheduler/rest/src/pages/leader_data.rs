@@ -123,7 +123,7 @@ fn traffic(api: &ApiContext) -> BTreeMap<AppId, RequestRate> {
 /// Returns the masters as this one knows them, if the page shows them.
 async fn shown_masters(api: &ApiContext, route: &PageRoute) -> Option<Vec<MasterStatus>> {
     match route {
-        PageRoute::Overview | PageRoute::Masters => masters::statuses(api).await.ok(),
+        PageRoute::Overview | PageRoute::Masters | PageRoute::Machines => masters::statuses(api).await.ok(),
         _ => None,
     }
 }

@@ -44,6 +44,7 @@ const PATH_PARAMETERS: &[PathParameter] = &[
     PathParameter("shortId", One, "The beginning of an instance's UUID.", "0f4a3c5e"),
     PathParameter("version", One, "The version of an app, a pod or a group.", "2020-01-01T00:00:00.000Z"),
     PathParameter("deploymentId", One, "The id of a deployment.", "0f4a3c5e-8d5c-11f0-a3d4-0242ac110002"),
+    PathParameter("machine", One, "The name or the id of a machine.", "node-1"),
     PathParameter("agentId", One, "The id of an agent.", "0f4a3c5e-8d5c-11f0-a3d4-0242ac110002-S1"),
     PathParameter("masterId", One, "The id or the name of a master.", "m2"),
     PathParameter("tokenId", One, "The id of a join token.", "1a2b3c4d"),

@@ -379,6 +379,7 @@ async fn pages_show_only_the_group_of_the_token_and_why_a_change_is_refused() {
         let get = async |path: &str| send(&master, &token, ("GET", path), &Value::Null).await;
         let pages = ["/ui", "/ui/apps", "/ui/jobs", "/ui/queue", "/ui/agents", "/ui/map", "/ui/events"];
         for path in pages.into_iter().chain([
+            "/ui/machines",
             "/ui/measured",
             "/ui/measured/queue",
             "/ui/secrets",

@@ -137,8 +137,17 @@ async fn each_link_and_each_action_of_a_page_has_a_route() {
         "/ui/timeline",
         "/ui/network",
     ];
-    let more =
-        ["/ui/agents", &agent, &task, "/ui/map", "/ui/masters", "/ui/events", "/ui/new-app", "/ui/new-job"];
+    let more = [
+        "/ui/agents",
+        "/ui/machines",
+        &agent,
+        &task,
+        "/ui/map",
+        "/ui/masters",
+        "/ui/events",
+        "/ui/new-app",
+        "/ui/new-job",
+    ];
     let mut count = 0;
     for address in pages.into_iter().chain(more) {
         let page = leader.get(address).await;

@@ -29,6 +29,7 @@ impl Agent {
             scheduling: Scheduling::Eligible,
             scheduling_since: base::time::Timestamp::default(),
             reserved: Resources::default(),
+            unreserved_mib: 0,
             best_effort: Resources::default(),
             ports: OrdMap::new(),
             devices: OrdMap::new(),
@@ -97,7 +98,14 @@ impl ApplyContext<'_> {
                     ..Agent::clone(&known)
                 }
             }
-            None => Agent::new(self.new_agent_id(), Arc::new(info.clone()), now),
+            None => {
+                let mut agent = Agent::new(self.new_agent_id(), Arc::new(info.clone()), now);
+                if self.meet_machine(info.ip, id.is_some()) {
+                    (agent.scheduling, agent.scheduling_since) =
+                        (Scheduling::Draining { deadline: None }, now);
+                }
+                agent
+            }
         };
         let (id, agent) = (agent.id.clone(), Arc::new(agent));
         self.state.agents.insert(id.clone(), agent.clone());
@@ -189,6 +197,8 @@ impl ApplyContext<'_> {
         let is_migrating = agent.is_draining();
         if is_migrating {
             self.end_waiting_tasks(&agent);
+        } else {
+            self.settle_machine(agent.info.ip);
         }
         let mut apps = BTreeSet::new();
         for task in &agent.tasks {
@@ -210,8 +220,10 @@ impl ApplyContext<'_> {
         if agent.presence == Presence::NotLost || !agent.tasks.is_empty() {
             return Err(RefusalReason::AgentBusy(id.clone()));
         }
+        let ip = agent.info.ip;
         self.forget_volumes_of(id);
         self.state.agents.remove(id);
+        self.forget_machine(ip);
         self.emit(Event::AgentForgotten { id: id.clone() });
         Ok(Outcome::Done)
     }

@@ -48,7 +48,10 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn remove_master(&mut self, id: MasterId) -> Result<Outcome, RefusalReason> {
-        self.state.masters.remove(&id).ok_or(RefusalReason::NoMaster(id))?;
+        let ip = self.state.masters.remove(&id).ok_or(RefusalReason::NoMaster(id))?.info.rpc.ip();
+        if !self.state.has_machine(ip) {
+            self.forget_machine(ip);
+        }
         Arc::make_mut(&mut self.state.trust).master_keys.remove(&id);
         self.emit(Event::MastersChanged);
         Ok(Outcome::Done)

@@ -23,6 +23,7 @@ mod groups;
 mod images;
 mod instance_indexes;
 mod jobs;
+mod machines;
 mod masters;
 mod network;
 mod placements;
@@ -149,6 +150,7 @@ impl ApplyContext<'_> {
             Command::ExpireLeases { tasks } => Ok(self.expire_leases(&tasks)),
             Command::Autoscale { id, app, decision } => self.autoscale(id, &app, decision),
             Command::StartScheduled { app, planned_until } => Ok(self.start_scheduled(&app, planned_until)),
+            Command::Machine(command) => Ok(self.apply_machine_command(command)),
             Command::SetTimeBack { to } => Ok(self.set_time_back(to)),
             Command::SetIngressPage { id, kind, page } => self.state.set_ingress_page(id, kind, page),
             Command::Alert(command) => self.state.alerting.apply(command, self.state.now),

@@ -162,6 +162,10 @@ impl<'a> TimeVisitor<'a> {
             }
             state.group_releases.insert(group, releases);
         }
+        for (app, mut estimate) in state.memory_estimates.clone() {
+            self.times([&mut estimate.at]);
+            state.memory_estimates.insert(app, estimate);
+        }
         for (group, mut expiry) in state.expiries.clone() {
             self.times([&mut expiry.since, &mut expiry.counted_at]);
             state.expiries.insert(group, expiry);

@@ -1,16 +1,21 @@
-//! The part of the routing table that belongs to no app: the proxies in front, and the route to the masters.
+//! The part of the routing table that belongs to no app: the proxies in front, the route to the masters, and the withdrawn
+//! ingresses.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use mutants::Mutant;
 use routes::{HttpRoute, RouteRules, RoutingTable, WeightedBackend};
 
-use crate::model::{MasterInfo, State};
+use crate::feasibility::speaks;
+use crate::model::{Agent, MasterInfo, Presence, State};
 
 /// What stands for the app in the route of the web UI and the API. It is no valid id.
 pub const API_ROUTE: &str = "(api)";
 /// The masters have limits of their own, and some requests wait for minutes.
 const API_TIMEOUT_MILLIS: u32 = 3_600_000;
+/// Earlier agents cannot read a table with withdrawn ingresses.
+const WITHDRAWAL_SINCE: u16 = 11;
 
 impl State {
     /// Returns this part, without certificates.
@@ -26,7 +31,14 @@ impl State {
             ..HttpRoute::default()
         };
         let routes = settings.api_host.iter().map(route).collect();
-        RoutingTable { routes, front: settings.front.clone(), ..RoutingTable::default() }
+        let mut withdrawn = self.withdrawn_ingresses();
+        let reads_it = |agent: &Arc<Agent>| {
+            agent.presence == Presence::Lost || speaks(&agent.info.version, WITHDRAWAL_SINCE)
+        };
+        if !withdrawn.is_empty() && !self.agents.values().all(reads_it) {
+            withdrawn.clear();
+        }
+        RoutingTable { routes, front: settings.front.clone(), withdrawn, ..RoutingTable::default() }
     }
 
     /// Whether the API has this host. An app with a path of it would get the cookies of the web UI.

@@ -1,7 +1,7 @@
 //! Turns a saved state into that of a rehearsal: a copy of a cluster that may still run, so nothing in it may act on the outside.
 //!
-//! Its apps are suspended and its runs stopped here. Schedules, notifications, ACME, log shipping and backups ask
-//! [`State::is_rehearsal`].
+//! Its apps are suspended and its runs stopped here. Schedules, notifications, ACME, the hook job, log shipping and
+//! backups ask [`State::is_rehearsal`].
 
 use std::sync::Arc;
 

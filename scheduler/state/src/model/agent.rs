@@ -41,6 +41,8 @@ pub struct Agent {
     /// Derived: the sum of the resources of its tasks, and of those that claims of volumes reserve. Best-effort tasks are
     /// left out, so that others are placed as if they were not there.
     pub reserved: Resources,
+    /// Derived: the MiB that its tasks are expected to use beyond their reservations.
+    pub unreserved_mib: u64,
     /// Derived: the sum of the resources of its best-effort tasks.
     pub best_effort: Resources,
     /// Derived: the host ports of its tasks, each with the task that has it.

@@ -37,12 +37,15 @@ pub struct IngressSettings {
     pub public_addresses: Vec<IpAddr>,
     /// The host under which the web UI and the API are served.
     pub api_host: Option<String>,
+    /// The job that is told the ready ingresses.
+    pub hook_job: Option<JobId>,
 }
 
 base::tagged_fields!(IngressSettings {
     1 front = FrontProxies::default();
     2 public_addresses = Vec::new();
     3 api_host = None;
+    4 hook_job = None;
 });
 
 /// Returns the wildcard that covers a host.

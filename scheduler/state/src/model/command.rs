@@ -139,6 +139,8 @@ pub enum Command {
     },
     /// Has an app with a `schedule` run, unless its schedule was followed up to this time already.
     StartScheduled { app: AppId, planned_until: Timestamp },
+    /// Changes what is known of machines.
+    Machine(super::MachineCommand),
 }
 
 impl Command {

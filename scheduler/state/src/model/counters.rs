@@ -71,8 +71,10 @@ impl State {
         task.is_migrating = self.agents.get(&task.agent).is_some_and(|agent| agent.is_draining());
         let task = Arc::new(task);
         let resources = self.own_resources(&task);
-        if let Some(agent) = self.agents.get_mut(&task.agent) {
-            Arc::make_mut(agent).reserve(&task, &resources);
+        let unreserved_mib = self.unreserved_mib_of(&task);
+        if let Some(agent) = self.agents.get_mut(&task.agent).map(Arc::make_mut) {
+            agent.reserve(&task, &resources);
+            agent.unreserved_mib += unreserved_mib;
         }
         self.count_task(&task, true);
         self.count_holding(&task, true);
@@ -85,8 +87,10 @@ impl State {
     pub fn remove_task(&mut self, id: &TaskId) -> Option<Arc<Task>> {
         let task = self.tasks.remove(id)?;
         let resources = self.own_resources(&task);
-        if let Some(agent) = self.agents.get_mut(&task.agent) {
-            Arc::make_mut(agent).release(&task, &resources);
+        let unreserved_mib = self.unreserved_mib_of(&task);
+        if let Some(agent) = self.agents.get_mut(&task.agent).map(Arc::make_mut) {
+            agent.release(&task, &resources);
+            agent.unreserved_mib = agent.unreserved_mib.saturating_sub(unreserved_mib);
         }
         self.count_task(&task, false);
         self.count_holding(&task, false);

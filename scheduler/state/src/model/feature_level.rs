@@ -181,9 +181,17 @@ impl Command {
                 FeatureLevel::LEVEL_18
             }
             _ if self.put_apps().iter().any(|put| put.app.0.has_fields_after_0_5()) => FeatureLevel::LEVEL_18,
-            Command::StartScheduled { .. } | Command::Access(AccessCommand::SetProtection { .. }) => {
+            Command::RegisterAgent { info, .. } if info.outside != Default::default() => {
                 FeatureLevel::LEVEL_18
             }
+            Command::Certificates(super::CertificateCommand::SetIngress(settings))
+                if settings.hook_job.is_some() =>
+            {
+                FeatureLevel::LEVEL_18
+            }
+            Command::Machine(_)
+            | Command::StartScheduled { .. }
+            | Command::Access(AccessCommand::SetProtection { .. }) => FeatureLevel::LEVEL_18,
             Command::Volume(VolumeCommand {
                 step: VolumeStep::Mirror(super::MirrorStep::SetDefault(..)),
                 ..

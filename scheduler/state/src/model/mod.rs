@@ -36,7 +36,9 @@ mod ingress_pages;
 pub(crate) mod instance_ids;
 pub(crate) mod job;
 pub(crate) mod job_command;
+mod machines;
 pub(crate) mod master;
+mod memory_estimates;
 pub(crate) mod mostly_empty;
 pub(crate) mod network;
 pub(crate) mod per_agent;
@@ -97,7 +99,9 @@ pub use group_use::GroupUse;
 pub use ingress_pages::IngressPage;
 pub use job::*;
 pub use job_command::*;
+pub use machines::{MachineCommand, MachineRecord, MachineWork, Machines};
 pub use master::*;
+pub use memory_estimates::MemoryEstimate;
 pub use mostly_empty::MostlyEmpty;
 pub use network::*;
 pub use protection::GuardedLoss;
@@ -175,6 +179,10 @@ pub struct State {
     pub tasks: OrdMap<TaskId, Arc<Task>>,
     /// Every agent that has registered and was not forgotten.
     pub agents: OrdMap<AgentId, Arc<Agent>>,
+    /// What is known of machines besides their agents and masters.
+    pub machines: Machines,
+    /// The memory of apps that state none. An estimate outlasts its app by a week.
+    pub memory_estimates: OrdMap<AppId, MemoryEstimate>,
     /// Every job.
     pub jobs: OrdMap<JobId, Arc<JobEntry>>,
     /// The runs that have not ended, also those of removed jobs.

@@ -66,7 +66,14 @@ impl State {
             last_master: self.last_master,
             masters: self.masters.clone(),
             trust: self.trust.clone(),
-            certificates: self.certificates.clone(),
+            certificates: match &self.certificates.ingress.hook_job {
+                Some(job) if !of_job(job) => {
+                    let mut certificates = self.certificates.clone();
+                    Arc::make_mut(&mut certificates).ingress.hook_job = None;
+                    certificates
+                }
+                _ => self.certificates.clone(),
+            },
             network: self.network.clone(),
             backups: self.backups.clone(),
             store: TreeStore {
@@ -93,6 +100,13 @@ impl State {
             // Only `apply` reads them.
             mirror_defaults: OrdMap::new(),
             agents: self.agents.clone(),
+            machines: self.machines.clone(),
+            memory_estimates: filtered(
+                visible.memory_estimates,
+                &earlier.memory_estimates,
+                &self.memory_estimates,
+                of_app,
+            ),
             jobs: updated(visible.jobs, &earlier.jobs, &self.jobs, |id, entry| {
                 of_job(id).then(|| visible_job(entry, group))
             }),

@@ -42,6 +42,7 @@ pub fn info(cpus_milli: u64) -> AgentInfo {
     AgentInfo {
         key: None,
         architectures: Vec::new(),
+        outside: Default::default(),
         hostname: "10.0.0.1".to_owned(),
         ip: IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)),
         capacity: Resources { cpus_milli, mem_mib: 8192, disk_mib: 0, gpus: 0 },

@@ -66,6 +66,7 @@ pub fn info(name: &str, attributes: &str) -> AgentInfo {
     AgentInfo {
         key: None,
         architectures: Vec::new(),
+        outside: Default::default(),
         hostname: name.to_owned(),
         ip: [127, 0, 0, 1].into(),
         capacity: Resources { cpus_milli: 4000, mem_mib: 1000, disk_mib: 10_000, gpus: 0 },
@@ -97,6 +98,7 @@ pub fn add_agent(state: &mut State, info: AgentInfo) -> AgentId {
         scheduling_since: Timestamp::default(),
         reserved: Resources::default(),
         best_effort: Resources::default(),
+        unreserved_mib: 0,
         ports: Default::default(),
         devices: Default::default(),
         tasks: Default::default(),

@@ -276,6 +276,7 @@ pub(super) fn use_dns_job_and_proxies(test: &mut TestState) {
         front: routes::FrontProxies { trusted: networks.clone(), proxy_protocol: networks },
         public_addresses: vec![[192, 0, 2, 1].into()],
         api_host: Some("gantry.example.com".to_owned()),
+        hook_job: None,
     };
     change(test, CertificateCommand::SetIngress(settings));
 }

@@ -75,6 +75,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         super::whole_releases::use_whole_releases(&mut test);
         super::backups::use_shrinking_and_exclusion(&mut test);
         super::mirrors::use_lasting_protection(&mut test);
+        super::machines::use_machines(&mut test);
     }
     test
 }

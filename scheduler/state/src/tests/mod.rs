@@ -22,6 +22,7 @@ mod histories;
 mod jobs;
 mod kills;
 mod levels;
+mod machines;
 mod mirrors;
 mod network;
 mod per_agent;

@@ -8,7 +8,6 @@ use base::ids::AgentId;
 use diagnosis::reasons::SuggestedCommand;
 use diagnosis::waits::{stays_because, stays_if_drained};
 use maud::{Markup, html};
-use planner::placement::PlanOptions;
 use spec::wire::MachineConditions;
 use state::{Agent, Presence, Scheduling, State, Task, short_task};
 use views::json::measured_agents::scheduling;
@@ -260,16 +259,7 @@ pub(super) fn drain_deadline(context: &PageContext<'_>, agent: &Agent) -> Markup
 /// Returns the page with what a person should know before the agent is drained: that tasks find no other one. To find that, all
 /// its tasks are placed, which takes too long for a page that is made again whenever they change.
 fn drain_check(context: &PageContext<'_>, agent: &Agent) -> Page {
-    let settings = context.options.control;
-    let options = PlanOptions {
-        policy: settings.placement,
-        tasks_per_agent: settings.tasks_per_agent,
-        conditions: context.measured.conditions.of_agents(),
-        failed: &[],
-        pre_pulled: &[],
-        now: context.now,
-        seed: 0,
-    };
+    let options = context.options.control.plan_options(context.measured.conditions.of_agents(), context.now);
     let reasons = stays_if_drained(context.state, &agent.id, options).into_iter();
     let mut reasons: Vec<String> =
         reasons.map(|(owner, reason)| format!("{owner}, because {reason}")).collect();

@@ -54,7 +54,14 @@ fn target_fact(target: &AutoscaleTarget) -> Markup {
 
 /// Suggests other `cpus` and `mem`, if what the tasks use is far from what they reserve.
 pub(super) fn right_sizing(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
-    let Some(better) = size_suggestion(entry, context.measured) else { return html! {} };
+    let Some(better) = size_suggestion(entry, context.measured) else {
+        let estimate = context.state.memory_estimates.get(&entry.app.id);
+        return html! {
+            @if let Some(estimate) = estimate {
+                p.quiet data-key="estimate" { "It reserves no memory, so each task counts as " (memory(estimate.mib)) ", from what it has used." }
+            }
+        };
+    };
     let named = [("cpus", better.cpus), ("mem", better.mem)].into_iter();
     let query: Vec<String> = named.filter_map(|(name, amount)| Some(format!("{name}={}", amount?))).collect();
     let sizes =

@@ -81,6 +81,7 @@ pub fn render(context: &PageContext<'_>, route: &PageRoute) -> (String, bool) {
         PageRoute::Alerts => alerts::page(context),
         PageRoute::Timeline(path) => timeline::page(context, path),
         PageRoute::Tokens => tokens::page(context),
+        PageRoute::Machines => machines::page(context),
         PageRoute::Agents => agents::list_page_of_agents(context),
         PageRoute::Agent(id) => agents::page(context, id),
         PageRoute::Network => network::page(context),

@@ -51,7 +51,11 @@ fn section(route: &PageRoute) -> PageRoute {
         | PageRoute::Task(_)
         | PageRoute::EditApp(_) => PageRoute::Apps,
         PageRoute::Job(_) | PageRoute::EditJob(_) => PageRoute::Jobs,
-        PageRoute::Agent(_) | PageRoute::Masters | PageRoute::Map | PageRoute::Network => PageRoute::Agents,
+        PageRoute::Agent(_)
+        | PageRoute::Machines
+        | PageRoute::Masters
+        | PageRoute::Map
+        | PageRoute::Network => PageRoute::Agents,
         other => other.clone(),
     }
 }

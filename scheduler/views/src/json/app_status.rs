@@ -125,6 +125,7 @@ pub fn app_status(
         rollback: state.rollback_target(entry, now),
         autoscale: autoscale_status(entry, measured),
         suggestion: size_suggestion(entry, measured),
+        estimated_mem: state.memory_estimates.get(&entry.app.id).map(|estimate| estimate.mib),
     }
 }
 

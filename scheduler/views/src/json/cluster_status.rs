@@ -53,6 +53,7 @@ pub fn all_problems(
         set_aside: &measured.set_aside,
         volume_findings: &measured.volume_findings,
         failing_routes: &measured.failing_routes,
+        outlook: &measured.outlook,
         host_addresses: &measured.host_addresses,
         blocked_transfers: &measured.blocked_transfers,
         masters: masters.unwrap_or_default(),
@@ -91,11 +92,11 @@ pub fn cluster_status(
     problems.truncate(PROBLEMS_MAX);
     let grouped = groups.iter_mut().flat_map(|group| group.effects.iter_mut().chain([&mut group.cause]));
     problems.iter_mut().chain(grouped).for_each(|problem| measured.problem_times.complete(problem));
+    let masters = members.map(|members| Share {
+        up: members.clone().filter(|master| master.reachable != Some(false)).count(),
+        total: members.count(),
+    });
     let status = ClusterStatus {
-        masters: members.map(|members| Share {
-            up: members.clone().filter(|master| master.reachable != Some(false)).count(),
-            total: members.count(),
-        }),
         agents: Share { up: not_lost().filter(|agent| answers(agent)).count(), total: state.agents.len() },
         tasks: Share {
             up: running.saturating_sub(silent),
@@ -110,6 +111,12 @@ pub fn cluster_status(
             .take(LEASES_MAX)
             .collect(),
         backups: super::backups::backup_summary(&super::backups::backup_status(state)),
+        forecast: super::machines::outlook_line(
+            state,
+            &measured.outlook,
+            masters.as_ref().map_or(state.masters.len(), |it| it.up),
+        ),
+        masters,
         apps: lookup::apps(state).count(),
         deployments: state.deployments.len(),
         cpus: Reserved { reserved: cores(&reserved), capacity: cores(&capacity) },

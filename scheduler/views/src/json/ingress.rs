@@ -32,6 +32,7 @@ pub fn route_list(state: &State, within: &GroupId, measured: &MeasuredAgents, no
             http: ingress.http.map(shown),
             https: ingress.https.map(shown),
             problems: ingress.problems.clone(),
+            has_firewall: agent.info.outside.has_firewall,
         }
     });
     let with_page = |wanted: PageKind| {
@@ -87,6 +88,7 @@ pub fn ingress_settings(state: &State) -> IngressSettingsInfo {
         trusted_proxies: Some(texts(settings.front.trusted.iter())),
         proxy_protocol: Some(texts(settings.front.proxy_protocol.iter())),
         public_addresses: Some(texts(settings.public_addresses.iter())),
+        hook_job: Some(settings.hook_job.as_ref().map(ToString::to_string).unwrap_or_default()),
         api_host: Some(settings.api_host.clone().unwrap_or_default()),
     }
 }
@@ -112,7 +114,8 @@ fn ingresses<'a>(
 }
 
 fn reachable_ip(agent: &Agent, listener: SocketAddr) -> IpAddr {
-    if listener.ip().is_unspecified() { agent.info.ip } else { listener.ip() }
+    let public = agent.info.outside.public_ips.iter().find(|ip| listener.is_ipv6() || ip.is_ipv4());
+    public.copied().unwrap_or(if listener.ip().is_unspecified() { agent.info.ip } else { listener.ip() })
 }
 
 fn route_infos(
@@ -148,7 +151,10 @@ fn route_infos(
                 route,
                 certificate.as_ref(),
                 front,
-                backends.first().and_then(|it| state.agents.get(&it.task.agent)).map(|agent| agent.info.ip),
+                backends
+                    .first()
+                    .and_then(|it| state.agents.get(&it.task.agent))
+                    .map(|agent| agent.info.visitors_ip()),
             ),
             backend_count: backends.len(),
             backends: texts(backends.iter().take(BACKENDS_SHOWN_MAX).map(|backend| backend.address)),

@@ -24,7 +24,7 @@ pub fn master_list(
     }
 }
 
-fn master_details(status: &MasterStatus, certificate_days_left: Option<u64>) -> MasterDetails {
+pub(super) fn master_details(status: &MasterStatus, certificate_days_left: Option<u64>) -> MasterDetails {
     let info = status.info.as_ref();
     MasterDetails {
         id: status.id.0,

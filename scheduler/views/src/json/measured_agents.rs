@@ -53,6 +53,9 @@ pub struct MeasuredAgents {
     /// The apps whose visitors get errors.
     #[serde(default)]
     pub failing_routes: Arc<diagnosis::measured::visitor_errors::FailingRoutes>,
+    /// What the loss of a machine would do.
+    #[serde(default)]
+    pub outlook: Arc<diagnosis::forecast::Outlook>,
     /// What the hosts of routes resolve to.
     #[serde(default)]
     pub host_addresses: Arc<HostAddresses>,
@@ -128,6 +131,7 @@ impl MeasuredAgents {
             ingresses: self.ingresses.clone(),
             serves_localhost: self.serves_localhost,
             failing_routes: Arc::new(failing.map(|(app, errors)| (app.clone(), *errors)).collect()),
+            outlook: Arc::new(super::machines::visible_outlook(state, &self.outlook)),
             host_addresses: Arc::new(host_addresses::visible(&self.host_addresses, state)),
             volumes: self.volumes.clone(),
             traffic: self.traffic.clone(),

@@ -12,6 +12,7 @@ pub mod deployment;
 pub mod ingress;
 pub mod job;
 pub mod load;
+pub mod machines;
 pub mod masters;
 pub mod measured_agents;
 pub mod network;

@@ -119,6 +119,7 @@ fn hello(number: u16) -> AgentMessage {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         key: None,
         architectures: Vec::new(),
+        outside: Default::default(),
         ports: vec![(31_000, 32_000)],
         attributes: Default::default(),
         runtimes: Default::default(),

@@ -11,13 +11,14 @@ use super::witnesses::Witnesses;
 /// Advice that goes on beyond this leads in a circle.
 const WORK_SECONDS_MAX: u64 = 300;
 
-/// Returns the commands in a text, except for `status`, which the operator reads anyway.
+/// Returns the commands in a text, except for `status`, which the operator reads anyway, and those that need a new machine.
 fn commands(advice: &str) -> impl Iterator<Item = &str> {
     advice
         .split('`')
         .skip(1)
         .step_by(2)
         .filter(|code| code.starts_with("clusterctl ") && !code.starts_with("clusterctl status"))
+        .filter(|code| !code.ends_with("ssh://HOST"))
 }
 
 /// Returns the time from which a piece of advice says that writes will be lost.

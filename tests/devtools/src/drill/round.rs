@@ -9,7 +9,7 @@ use super::laptop::{items, pause, text};
 use super::operator::{Operator, gist};
 use super::plan::Plan;
 use super::rules::{self, Finding, RESOURCES, Rule};
-use super::steps::{BACKUP, Effect, Ending, JOIN, Line, RELEASE, line};
+use super::steps::{BACKUP, Effect, Ending, Line, RELEASE, SECOND_USER, line};
 use super::team::{Cast, Team, filled};
 use super::witnesses::{Witnesses, database};
 
@@ -50,6 +50,7 @@ impl<'a> Site<'a> {
             ("{not-db}", &members[plan.target.max(1)]),
             ("{spare}", spare),
         ];
+        witnesses.laptop.act("cp -rT ~/.config ~/colleague-settings")?;
         self.team.fill_spool(!plan.has_empty_spool)?;
         // Long enough for the mirror to meet the spool, and to be newer than the last backup.
         pause(if plan.has_empty_spool { 25 } else { 10 })?;
@@ -148,7 +149,8 @@ impl<'a> Site<'a> {
             [&mut left, &mut then]
                 .into_iter()
                 .for_each(|lines| lines.retain(|it| it.effect != Effect::Machines));
-            left.splice(..0, [line("machine {it} off; forget {it}", Effect::Machines), JOIN]);
+            left.splice(..0, [line("machine {it} off; replace {it} {spare}", Effect::Machines)]);
+            then.push(SECOND_USER);
         }
         if !is_serving && (is_fatal || then.is_empty()) {
             return Ok(false);

@@ -110,10 +110,15 @@ const REBOOT: Line = on_machines(
     "machine {it} run 'touch /run/not-rebooted'; clusterctl reboot {it} --force --yes",
     "! machine {it} run 'test -e /run/not-rebooted'",
 );
-pub(super) const JOIN: Line =
+const JOIN: Line =
     on_machines("clusterctl join ssh://root@{spare}", "! machine {spare} run '! pgrep clusterctl'");
-const UNINSTALL: Line =
-    on_machines("clusterctl uninstall --yes ssh://root@{it}", "! machine {it} run 'pgrep clusterctl'");
+const REPLACE: Line = on_machines(
+    "clusterctl machines replace {it} ssh://root@{spare} --deadline 30s --yes",
+    "! machine {it} run 'pgrep clusterctl'",
+);
+/// The context of a colleague, who has not been told of the change.
+pub(super) const SECOND_USER: Line =
+    on_machines("XDG_CONFIG_HOME=~/colleague-settings ~/new upgrade", "true");
 const UPGRADE: Line = Line {
     proof: "! machine {other} run '! cmp - /proc/$(systemctl show --value -p MainPID gantry-agent)/exe' <~/new",
     ..line("~/new upgrade; ln -sf ~/new ~/bin/clusterctl", Effect::None)
@@ -152,7 +157,7 @@ pub(super) static ACTIONS: [Action; 19] = [
     ),
     action("protect", &[PROTECTED], &[]),
     action("schedule", &[SCHEDULE], &[line("clusterctl compose up --remove-orphans", Effect::None)]),
-    action("replace", &[JOIN, DRAIN, UNINSTALL], &[]),
+    action("replace", &[REPLACE], &[SECOND_USER]),
     // A round with this step begins with a cluster of the last release.
     action("upgrade", &[UPGRADE], &[]),
 ];
@@ -183,7 +188,7 @@ const fn mishap(name: &'static str, begin: &'static str, end: Ending) -> Mishap 
     Mishap { name, begin, end }
 }
 
-pub(super) static MISHAPS: [Mishap; 10] = [
+pub(super) static MISHAPS: [Mishap; 11] = [
     mishap("power-cut", "machine {it} off", Ending::Command("machine {it} on")),
     mishap("docker-restart", "machine {it} run 'systemctl restart docker'", Ending::None),
     mishap("partition", "machine {it} unplug", Ending::Command("machine {it} plug")),
@@ -210,4 +215,5 @@ pub(super) static MISHAPS: [Mishap; 10] = [
     ),
     mishap("slow-disk", "machine {it} limit-disk 4", Ending::Command("machine {it} limit-disk 0")),
     mishap("dead-disk", "machine {it} break-disk", Ending::Replacement),
+    mishap("dead-leader", "clusterctl masters transfer {it} || true; machine {it} off", Ending::Replacement),
 ];

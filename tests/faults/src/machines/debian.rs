@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use harness::cargo::{self, output_of, run_command};
 use harness::{Daemon, debian, docker, packages};
 
-const PACKAGES: &str = "systemd-sysv,systemd-resolved,dbus,openssh-server,sudo,docker.io,docker-cli,ufw,nftables,iproute2,procps,curl";
+const PACKAGES: &str = "systemd-sysv,systemd-resolved,dbus,openssh-server,sudo,docker.io,docker-cli,ufw,firewalld,tcsh,nftables,iproute2,procps,curl";
 /// The laptop is on both networks, and is the machines' router to nowhere.
 const LAPTOP: &str = r#"mkdir bin .ssh; ssh-keygen -q -t ed25519 -N '' -f key; echo "* $(cat key.pub)" >known
     iptables -P FORWARD ACCEPT

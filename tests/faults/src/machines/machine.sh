@@ -35,6 +35,7 @@ install_system() {
     echo 'ann ALL=(ALL) NOPASSWD: ALL' >"$root/etc/sudoers.d/ann"
     echo 'printf "Welcome, Ann"' >"$root/home/ann/.bashrc"
     chroot "$root" systemctl --quiet mask console-getty.service systemd-logind.service systemd-binfmt.service timers.target
+    chroot "$root" systemctl --quiet disable firewalld
     # The host's kernel may have only one of the two backends.
     case $(iptables --version) in *legacy*) chroot "$root" update-alternatives --quiet --set iptables /usr/sbin/iptables-legacy ;; esac
     sync --file-system system data

@@ -187,6 +187,10 @@ impl AgentMachine {
         let info = AgentInfo {
             key: Some(KeyId([byte; 16])),
             architectures: vec!["amd64".to_owned()],
+            outside: spec::wire::OutsideAccess {
+                ingress: Some(([0, 0, 0, 0], 80).into()),
+                ..Default::default()
+            },
             hostname: format!("host{number}"),
             ip: [10, 0, 0, byte].into(),
             capacity: MACHINE_CAPACITY,

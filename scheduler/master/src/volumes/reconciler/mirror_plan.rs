@@ -176,7 +176,7 @@ impl<'a> MirrorPlanner<'a> {
             self.state.agents.values().filter(|agent| self.answers(&agent.id) && is_allowed(&agent.id));
         let best = usable.min_by_key(|agent| {
             let has_bad_disk = self.agents.machine(&agent.id).is_some_and(|machine| machine.disk.is_some());
-            let is_unfit = set.check_fit(agent).is_err();
+            let is_unfit = (set.check_fit(agent).is_err(), agent.spare_mib() < set.expected_mib());
             // The blocks of an earlier copy need not be sent.
             let is_new = set
                 .first()
@@ -190,7 +190,7 @@ impl<'a> MirrorPlanner<'a> {
                 is_unfit,
                 is_new,
                 load.get(&agent.id).copied(),
-                Reverse(agent.free().mem_mib),
+                Reverse(agent.spare_mib()),
             )
         });
         let best = best.map(|agent| agent.id.clone());

@@ -185,7 +185,7 @@ impl ChangingCluster {
                 self.state.tasks_on(&agent.id).filter(|task| task.id.app() == Some(&app.id)).count();
             let siblings = u32::try_from(siblings).expect("few");
             let load = AgentLoad::of(agent, self.tasks_per_agent);
-            let with_app = AppOnAgent { siblings, failures: 0, instances: app.instances };
+            let with_app = AppOnAgent { siblings, failures: 0, instances: app.instances, unreserved_mib: 0 };
             (agent.id.clone(), PlacementPolicy::default().score(&load, &app.resources(), &with_app))
         };
         fitting.map(score).collect()

@@ -113,6 +113,13 @@ impl AgentMetrics {
             let used = it.usage.as_ref().map(|usage| usage.machine.mem_bytes as f64);
             it.add_kinds(samples, "gantry_agent_memory_bytes", fixed, used);
         }
+        for it in &self.agents {
+            samples.gauge_with(
+                "gantry_agent_memory_expected_bytes",
+                &it.labels(),
+                it.agent.expected_mib() as f64 * MEBIBYTE,
+            );
+        }
     }
 }
 

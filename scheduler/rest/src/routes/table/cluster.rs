@@ -1,7 +1,7 @@
 //! The routes of the ingress, the network, the status and agents.
 
 use super::*;
-use crate::handlers::ingress_settings;
+use crate::handlers::{ingress_settings, machines};
 
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
@@ -33,7 +33,7 @@ pub(super) static ROUTES: &[Route] = &[
             |call| Box::pin(network::check(call.api))).returns::<api::NetworkCheck>(),
     ]),
     Route::new(Routes, "/v1/ingress", OF_SETTINGS, &[
-        read(Barrier, Measured, "Shows the trusted proxies and the host of the API.",
+        read(Barrier, Measured, "Shows the trusted proxies, the host of the API and the hook job.",
             |call| Box::pin(ingress_settings::show(call.api))).query(&[STALE]).returns::<api::IngressSettingsInfo>(),
         change("PATCH", Barrier, Measured, &[], "Changes them on every ingress.",
             |call| Box::pin(ingress_settings::change(call.api, call.request, call.body)))
@@ -91,6 +91,29 @@ pub(super) static ROUTES: &[Route] = &[
             |call| Box::pin(async move { agents::rebalance_step(call.api, call.request) }))
             .query(&[Field("after", Text, "Considers only the apps with a greater id.")]).returns::<api::RebalanceStep>(),
     ]),
+    Route::new(Agents, "/v1/machines", OF_MACHINES, &[
+        read(Barrier, Measured, "Lists machines, each with its agent and its master.", |call| Box::pin(machines::list(call.api)))
+            .query(&[STALE]).returns::<api::MachineList>(),
+    ]),
+    Route::new(Agents, "/v1/machines/{machine}", ADMINISTRATORS, &[
+        change("PATCH", Barrier, Measured, &[], "Records how SSH reaches a machine.",
+            |call| Box::pin(machines::change(call.api, call.request, call.id, call.body)))
+            .takes::<api::MachineChange>().returns::<api::MachineInfo>(),
+        change("DELETE", Barrier, Waiting, &[], "Moves a machine's volumes and tasks to others, and removes its master and its agent.",
+            |call| Box::pin(machines::remove(call.api, call.request, call.id))).returns::<api::MachineRemoval>().query(&[
+                Field("machineIsOff", Flag, "If it does not respond: nothing runs there, and its volumes fail over."),
+                Field("wipe", Flag, "Gives up the volumes that have no mirror and cannot move."),
+                Field("force", Flag, "Goes on although the other machines lack memory."),
+                Field("deadline", Integer, "Seconds from the move of its last volume until remaining tasks are ended; 300 by default."),
+                Field("keep", Flag, "Only moves its work, and keeps it in the cluster."),
+                Field("by", Text, "The SSH address of the machine that replaces it, for `status`."),
+            ]),
+    ]),
+    Route::new(Agents, "/v1/forecast", always(View, Cluster), &[
+        read(LeaderBarrier, Long, "Says what the loss of each machine would do, for at most the 50 fullest.",
+            |call| Box::pin(machines::forecast(call.api, call.request)))
+            .query(&[Field("machine", Text, "Only the machine with this name or id.")]).returns::<api::ForecastList>(),
+    ]),
     Route::new(Agents, "/v2/agents", OF_MACHINES, &[
         read(Barrier, Measured, "Lists agents.", |call| Box::pin(async move { agents::list(call.api, call.request) }))
             .query(&[EMBED_TASKS, LIMIT, CURSOR, STALE]).returns::<api::AgentList>(),
@@ -112,7 +135,8 @@ pub(super) static ROUTES: &[Route] = &[
         change("POST", Log, Measured, &[], "Moves the tasks of an agent to others.",
             |call| Box::pin(agents::drain(call.api, call.request, call.id))).returns::<api::OneAgent>()
             .query(&[Field("deadline", Integer, "Seconds after which tasks that are still there are ended."),
-                Field("moveVolumes", Flag, "Also moves its persistent volumes to other agents.")]),
+                Field("moveVolumes", Flag, "Also moves its persistent volumes to other agents."),
+                Field("reboot", Flag, "Records that the drain is for a reboot, which `clusterctl reboot` then continues.")]),
     ]),
     Route::new(Agents, "/v2/agents/{agentId}/resume", OF_SCHEDULING, &[
         change("POST", Log, Measured, &[], "Places tasks on an agent again.",

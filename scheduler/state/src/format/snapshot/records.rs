@@ -170,6 +170,9 @@ pub(super) struct GroupsRecord {
     /// Number of records of usage, which come before this one.
     pub(super) accounts: usize,
     pub(super) mirror_defaults: Vec<(Arc<str>, crate::MirrorSetting)>,
+    pub(super) machines: Vec<(IpAddr, crate::MachineRecord)>,
+    pub(super) open_doors: Vec<AgentId>,
+    pub(super) memory_estimates: Vec<(AppId, crate::MemoryEstimate)>,
 }
 
 base::tagged_fields!(GroupsRecord {
@@ -180,6 +183,9 @@ base::tagged_fields!(GroupsRecord {
     5 last_run_number = 0;
     6 accounts = 0;
     7 mirror_defaults = Vec::new();
+    8 machines = Vec::new();
+    9 open_doors = Vec::new();
+    10 memory_estimates = Vec::new();
 });
 
 pub(super) struct RootChangeRecord {
@@ -650,6 +656,9 @@ impl GroupsRecord {
             last_run_number: state.last_run_number,
             accounts: if format.since_0_5() { state.usage.len() } else { 0 },
             mirror_defaults: state.mirror_defaults.clone().into_iter().collect(),
+            machines: state.machines.records.clone().into_iter().collect(),
+            open_doors: state.machines.open_doors.to_vec(),
+            memory_estimates: state.memory_estimates.clone().into_iter().collect(),
         }
     }
 }
@@ -693,6 +702,7 @@ impl AgentRecord {
             scheduling,
             scheduling_since,
             reserved: _,
+            unreserved_mib: _,
             best_effort: _,
             ports: _,
             devices: _,

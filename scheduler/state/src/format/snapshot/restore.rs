@@ -75,6 +75,9 @@ impl StateRestorer {
                 last_run_number,
                 accounts,
                 mirror_defaults,
+                machines,
+                open_doors,
+                memory_estimates,
             }) => {
                 if accounts != self.state.usage.len() {
                     return Err(SnapshotError::Truncated);
@@ -86,6 +89,9 @@ impl StateRestorer {
                 self.state.groups = groups.into_iter().map(entry).collect();
                 self.state.apply_sets = apply_sets.into_iter().collect();
                 self.state.mirror_defaults = mirror_defaults.into_iter().collect();
+                self.state.machines.records = machines.into_iter().collect();
+                self.state.machines.open_doors = open_doors.into();
+                self.state.memory_estimates = memory_estimates.into_iter().collect();
             }
             SnapshotRecord::Volumes(record) => {
                 self.volumes_left = record.following;

@@ -437,7 +437,9 @@ impl State {
         others
             .filter(|agent| is_usable(agent) && check_version(agent).is_ok())
             .filter(|agent| claim.reserved.fits(&free(agent)) && fit(agent).is_ok())
-            .min_by_key(|agent| (Some(&agent.id) != mirror, Reverse(free(agent).mem_mib)))
+            .min_by_key(|agent| {
+                (Some(&agent.id) != mirror, Reverse(free(agent).mem_mib.saturating_sub(agent.unreserved_mib)))
+            })
     }
 }
 

@@ -101,6 +101,19 @@ impl State {
         moved.iter().all(|claim| is_current(&claim.copies.mirror)).then(|| copy.clone())
     }
 
+    /// Returns the volumes with data on an agent, each once.
+    pub fn volumes_on(&self, agent: &AgentId) -> Vec<Volume<'_>> {
+        let (mut seen, mut volumes) = (BTreeSet::new(), Vec::new());
+        for claim in self.volumes.values().filter(|claim| claim.agent == *agent) {
+            if self.has_written(claim) && !claim.is_released && !seen.contains(&claim.task) {
+                let volume = self.volume(claim);
+                seen.extend(volume.claims.iter().map(|claim| claim.task.clone()));
+                volumes.push(volume);
+            }
+        }
+        volumes
+    }
+
     /// Returns the volumes of an agent that can fail over, one for each set.
     pub fn mirrored_on(&self, agent: &AgentId) -> Vec<TaskId> {
         let sets = self.mirrored_among(self.volumes.values().filter(|claim| claim.agent == *agent));
@@ -138,6 +151,12 @@ impl Volume<'_> {
     /// Returns the tasks, once for each of their volumes.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.claims.iter().flat_map(|claim| self.state.tasks_with_volumes(claim))
+    }
+
+    /// Returns the MiB that the tasks are expected to need.
+    pub fn expected_mib(&self) -> u64 {
+        let tasks = BTreeMap::from_iter(self.tasks().map(|task| (&task.id, task)));
+        tasks.values().map(|task| task.app.resources().mem_mib + self.state.unreserved_mib_of(task)).sum()
     }
 
     /// Returns the apps that mount the volumes.

@@ -1,0 +1,42 @@
+//! The commands that make a machine's firewall let the cluster through. They only ever allow more, so none cuts off SSH. Pure.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::net::IpAddr;
+
+use super::layout::{Facts, Firewall};
+
+/// The interface of the cluster network's tunnel.
+const TUNNEL: &str = "gantry-wg";
+/// From this version on, Docker has firewalld forward to its bridges.
+const FORWARDING_DOCKER: u32 = 27;
+
+/// Whether containers there cannot be reached from other machines, whichever ports are open.
+pub fn blocks_containers(facts: &Facts) -> bool {
+    facts.firewall == Some(Firewall::Firewalld { trusts_tunnel: false })
+        && facts.docker_major.is_none_or(|major| major < FORWARDING_DOCKER)
+}
+
+/// Returns the rules for a machine. Its peers get all ports, since tasks on the host network may have any.
+pub fn rules(firewall: Firewall, peers: &[IpAddr], has_ingress: bool) -> Vec<String> {
+    if firewall == Firewall::Ufw {
+        let of_peers = peers.iter().map(|ip| format!("ufw allow from {ip} comment gantry"));
+        return of_peers
+            .chain(has_ingress.then(|| "ufw allow 80,443/tcp comment gantry".to_owned()))
+            .collect();
+    }
+    let sources = peers.iter().map(|ip| format!(" --add-source={ip}")).collect::<String>();
+    let changes = [format!("--zone=trusted{sources}"), format!("--zone=trusted --add-interface={TUNNEL}")];
+    let changes = changes.into_iter().skip(usize::from(peers.is_empty()));
+    let changes = changes.chain(has_ingress.then(|| "--add-service=http --add-service=https".to_owned()));
+    // A reload would drop the rules of Docker and of the agent for a moment.
+    changes.map(|change| format!("firewall-cmd {change} && firewall-cmd --permanent {change}")).collect()
+}
+
+/// Returns a line that turns ufw on for a machine without a firewall, after it has allowed SSH.
+pub fn first_rules(facts: &Facts, peers: &[IpAddr], has_ingress: bool) -> String {
+    let ssh = if facts.ssh_ports.is_empty() { &[22][..] } else { &facts.ssh_ports };
+    let ssh = ssh.iter().map(|port| format!("ufw allow {port}/tcp"));
+    Vec::from_iter(ssh.chain(rules(Firewall::Ufw, peers, has_ingress)).chain(["ufw enable".to_owned()]))
+        .join(" && ")
+}

@@ -1,0 +1,309 @@
+//! `clusterctl machines remove` and `clusterctl machines replace`. The masters guard and take the steps of a removal. The client
+//! repeats its request, and does what needs SSH.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use api::{ForecastList, IngressSettingsInfo, MachineChange, MachineInfo, MachineRemoval};
+use client::{Method, StatusCode};
+
+use super::cluster::{Cluster, only};
+use super::install::{self, MASTERS, Wishes};
+use super::machine::{Machine, UPGRADE_DIR};
+use super::{NEEDS_ROOT, addresses_in, require_consent};
+use crate::args::machine::{MachineMasterArgs, RemoveMachineArgs, SshInstallArgs};
+use crate::args::{ClientArgs, RPC_PORT};
+use crate::connection::{has_status, refusal};
+use crate::host::ssh::SshAddress;
+use crate::output::terminal;
+
+const PAUSE: Duration = Duration::from_secs(1);
+/// Failed requests in a row that are repeated. The master that answers may be the one that leaves.
+const FAILURES_MAX: u32 = 3;
+const UNFINISHED: &str = "the same command continues";
+
+struct Removal<'a> {
+    machine: MachineInfo,
+    args: &'a RemoveMachineArgs,
+    is_off: bool,
+    successor: Option<&'a SshAddress>,
+}
+
+pub fn remove(client: &ClientArgs, args: &RemoveMachineArgs) -> anyhow::Result<()> {
+    let cluster = Cluster::connect(client, false)?;
+    let machine = only(&cluster.named(&args.machine), &args.machine)?;
+    Removal::agreed(&cluster, machine, args, None)?.finish(client)
+}
+
+pub fn replace(
+    client: &ClientArgs,
+    args: &RemoveMachineArgs,
+    ssh: &SshAddress,
+    options: &SshInstallArgs,
+) -> anyhow::Result<()> {
+    let cluster = Cluster::connect(client, false)?;
+    let context = cluster.context.as_ref().filter(|context| !context.machines.is_empty());
+    let context = context.context(NEEDS_ROOT)?;
+    let new = Machine::inspect(ssh).context("nothing was changed")?;
+    // A machine that was installed again has the name and the address of the old one.
+    let is_new =
+        |machine: &&MachineInfo| machine.state != "down" && new.facts.agent == machine.ip.parse().ok();
+    let (same, named): (Vec<_>, Vec<_>) = cluster.named(&args.machine).into_iter().partition(is_new);
+    let has_replaced = |machine: &MachineInfo| machine.replaces.as_ref() == Some(&args.machine);
+    if named.is_empty() && cluster.machines.machines.iter().find(is_new).is_some_and(has_replaced) {
+        new.report(&format!("has replaced {} already", args.machine));
+        return Ok(());
+    }
+    ensure!(same.is_empty() || !named.is_empty(), "{ssh} is {} itself", args.machine);
+    let old = only(&named, &args.machine)?;
+    let seats = cluster.machines.machines.iter().filter(|it| it.master.is_some()).count();
+    if let Some(member) = cluster.machines.machines.iter().find(is_new).filter(|it| it.master.is_some()) {
+        // An interrupted run has left a master too many, or has taken the old one out.
+        let is_continued = match old.master {
+            Some(_) => seats.is_multiple_of(2),
+            None => old.unfinished.as_deref() == Some("replacement"),
+        };
+        ensure!(
+            is_continued || has_replaced(member),
+            "{ssh} is in the cluster already, as {}. Name a new machine, or use `clusterctl machines remove {}`",
+            member.name,
+            args.machine
+        );
+    }
+    let removal = Removal::agreed(&cluster, old, args, Some(ssh))?;
+    let old = &removal.machine;
+    // The apps of a dead machine are down until then, and the installation takes a while.
+    let evacuate = || {
+        if old.state == "down" || removal.is_off {
+            removal.run(&cluster, true)?;
+            removal.report("its volumes and tasks are on other machines");
+        }
+        Ok(())
+    };
+    let port = |address: Option<&Option<String>>| Some(address?.as_ref()?.parse::<SocketAddr>().ok()?.port());
+    let (master, agent) = (old.master.as_ref(), old.agent.as_ref());
+    let ports = MachineMasterArgs {
+        name: None,
+        http_port: port(master.map(|it| &it.http)),
+        rpc_port: port(master.map(|it| &it.rpc)).unwrap_or(RPC_PORT),
+        dns_port: port(master.map(|it| &it.dns)).unwrap_or(53),
+    };
+    let attributes = Vec::from_iter(
+        agent.iter().flat_map(|it| &it.attributes).map(|(name, value)| format!("{name}:{value}")),
+    );
+    let attributes = (!attributes.is_empty()).then(|| format!("--attributes={}", attributes.join(";")));
+    let role = agent.filter(|it| it.role != "*").map(|it| format!("--role={}", it.role));
+    // An interrupted run may have removed the old master.
+    let has_gap = seats == MASTERS - 1;
+    let masters = if master.is_some() || has_gap { usize::MAX } else { 0 };
+    let wishes = Wishes {
+        masters,
+        ip: None,
+        ports: &ports,
+        options,
+        host_dns: false,
+        agent: attributes.into_iter().chain(role).collect(),
+    };
+    let mut members = addresses_in(context);
+    members.retain(|member| {
+        old.state != "down" && !removal.is_off || Some(member) != cluster.ssh_of(old).as_ref()
+    });
+    install::add_to(&context.name, &members, std::slice::from_ref(&new), wishes, evacuate)?;
+
+    let (cluster, ip) =
+        (Cluster::connect(client, false).context(UNFINISHED)?, Machine::inspect(ssh)?.facts.agent);
+    let mut successors =
+        cluster.machines.machines.iter().filter(|it| it.id != old.id && it.ip.parse().ok() == ip);
+    let successor = successors.find(|it| it.state != "down").context("the new machine does not respond")?;
+    let change = serde_json::json!(MachineChange { ssh: None, replaces: Some(args.machine.clone()) });
+    cluster
+        .call::<MachineInfo>(Method::PATCH, &format!("/v1/machines/{}", successor.id), Some(&change))
+        .context(UNFINISHED)?;
+    removal.finish(client)?;
+    terminal::announce("`clusterctl rebalance` moves tasks to the new machine.");
+    Ok(())
+}
+
+impl<'a> Removal<'a> {
+    /// Shows what a dead machine costs, and asks.
+    fn agreed(
+        cluster: &Cluster,
+        machine: MachineInfo,
+        args: &'a RemoveMachineArgs,
+        successor: Option<&'a SshAddress>,
+    ) -> anyhow::Result<Self> {
+        let forecast = cluster.call(Method::GET, &format!("/v1/forecast?machine={}", machine.id), None);
+        let ForecastList { forecasts } = match forecast {
+            Err(error) if has_status(&error, StatusCode::NOT_FOUND) => {
+                bail!(
+                    "these masters are older than 0.6: use `clusterctl agents remove` and `clusterctl masters remove`"
+                )
+            }
+            forecast => forecast?,
+        };
+        let removal = Self {
+            is_off: args.machine_is_off || machine.state == "down" && !args.yes,
+            machine,
+            args,
+            successor,
+        };
+        let (name, is_dead) = (&removal.machine.name, removal.machine.state == "down");
+        let effects = forecasts
+            .iter()
+            .flat_map(|forecast| &forecast.effects)
+            .filter(|effect| effect.name.starts_with('/'));
+        for effect in effects
+            .filter(|effect| is_dead && matches!(&*effect.outcome, "failsOver" | "doesNotFit" | "down"))
+        {
+            removal.report(&format!("{} {}", effect.name, effect.text));
+        }
+        if !args.yes {
+            let place = cluster
+                .context
+                .as_ref()
+                .map(|context| format!(" in the context {}", context.name))
+                .unwrap_or_default();
+            let action = successor
+                .map_or(format!("Remove {name}{place}"), |ssh| format!("Replace {name}{place} by {ssh}"));
+            let masters = cluster.machines.machines.iter().filter(|it| it.master.is_some()).count();
+            let leaves_two = successor.is_none() && removal.machine.master.is_some() && masters == MASTERS;
+            let action = action + if leaves_two { ", leaving two masters" } else { "" };
+            let data = if args.wipe { ", and GIVE UP the volumes that only it has" } else { "" };
+            match is_dead {
+                true => require_consent(
+                    &format!("{name} does not respond, and must be off and stay off. {action}{data}?"),
+                    "--machine-is-off --yes",
+                ),
+                false => require_consent(
+                    &format!("{action}{data}? Tasks with volumes stop for a moment while these move."),
+                    "--yes",
+                ),
+            }?;
+        }
+        Ok(removal)
+    }
+
+    fn report(&self, progress: &str) {
+        terminal::announce(&terminal::printable(&format!("{}: {progress}", self.machine.name)));
+    }
+
+    /// Repeats the request until the machine is gone, or with `keep` until its work is elsewhere.
+    fn run(&self, cluster: &Cluster, keep: bool) -> anyhow::Result<()> {
+        let RemoveMachineArgs { wipe, force, deadline, timeout, .. } = self.args;
+        let by = self
+            .successor
+            .map(|ssh| format!("&by={}", ssh.to_string().replace('[', "%5B").replace(']', "%5D")));
+        let query = format!(
+            "machineIsOff={}&wipe={wipe}&force={force}&keep={keep}&deadline={}",
+            self.is_off,
+            deadline.as_secs()
+        );
+        let path = format!("/v1/machines/{}?{query}{}", self.machine.id, by.unwrap_or_default());
+        let (began, mut said, mut failures, mut has_tried_stop) = (Instant::now(), None, 0, false);
+        loop {
+            let progress: MachineRemoval = match cluster.call(Method::DELETE, &path, None) {
+                // It was listed a moment ago, so the answer to the last step was lost.
+                Err(error)
+                    if refusal(&error).is_some_and(|it| {
+                        it.status == StatusCode::NOT_FOUND && it.message.starts_with("Machine")
+                    }) =>
+                {
+                    return Ok(());
+                }
+                Err(error)
+                    if failures < FAILURES_MAX
+                        && refusal(&error).is_none_or(|it| it.status.is_server_error()) =>
+                {
+                    failures += 1;
+                    std::thread::sleep(PAUSE);
+                    continue;
+                }
+                progress => progress?,
+            };
+            failures = 0;
+            if progress.is_over {
+                return Ok(());
+            }
+            if progress.needs_stop && !std::mem::replace(&mut has_tried_stop, true) {
+                if let Err(error) = self.uninstall(cluster) {
+                    self.report(&format!(
+                        "{error:#}. Run `systemctl disable --now gantry-agent gantry-master` there"
+                    ));
+                }
+            } else if let Some(reason) =
+                progress.waits_for.as_ref().filter(|_| progress.waits_for != said && !has_tried_stop)
+            {
+                self.report(&format!("waiting, because {reason}"));
+            }
+            said = progress.waits_for;
+            ensure!(
+                began.elapsed() < *timeout,
+                "after {} s, {}; {UNFINISHED}",
+                timeout.as_secs(),
+                said.as_deref().unwrap_or("it is not done")
+            );
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    fn uninstall(&self, cluster: &Cluster) -> anyhow::Result<()> {
+        let old = &self.machine;
+        let is_alone = cluster.machines.machines.iter().all(|other| other.ip != old.ip || other.id == old.id);
+        let Machine { ssh, facts } =
+            Machine::inspect(&cluster.ssh_of(old).filter(|_| is_alone).context("no SSH address is known")?)?;
+        let ip = facts.agent.or(facts.master_rpc.map(|rpc| rpc.ip()));
+        ensure!(ip.is_some() && ip == old.ip.parse().ok(), "{ssh} is another machine");
+        let kept = ssh.run(include_str!("uninstall.sh"), &[UPGRADE_DIR, "false"])?;
+        self.report("uninstalled");
+        kept.lines().for_each(|dir| self.report(&format!("kept {dir}")));
+        Ok(())
+    }
+
+    fn finish(&self, client: &ClientArgs) -> anyhow::Result<()> {
+        let (cluster, old) = (Cluster::connect(client, false)?, &self.machine);
+        let was_cut_short = old.state == "down"
+            && old.unfinished.is_some()
+            && old.master.is_none()
+            && !self.args.machine_is_off;
+        if was_cut_short
+            && old
+                .agent
+                .as_ref()
+                .is_some_and(|agent| agent.scheduling.state == "drained" && agent.presence != "lost")
+        {
+            let _may_be_off = self.uninstall(&cluster);
+        }
+        self.run(&cluster, false)?;
+        if old.agent.is_none()
+            && old.state != "down"
+            && let Err(error) = self.uninstall(&cluster)
+        {
+            self.report(&format!("{error:#}. Run `systemctl disable --now gantry-master` there"));
+        }
+        let cluster = Cluster::connect(client, false)?;
+        self.report(if self.successor.is_some() { "replaced" } else { "removed" });
+        let settings: IngressSettingsInfo = cluster.call(Method::GET, "/v1/ingress", None)?;
+        let outside = |it: &MachineInfo| {
+            if it.public_ips.is_empty() { it.ip.clone() } else { it.public_ips.join(" and ") }
+        };
+        let addresses = outside(old);
+        if old.roles.contains(&"ingress".into())
+            && settings.hook_job.is_none_or(|job| job.is_empty())
+            && cluster.machines.machines.iter().all(|other| outside(other) != addresses)
+        {
+            terminal::announce(&format!("If DNS records or a balancer lead to {addresses}, change them."));
+        }
+        if old.master.is_some() && self.is_off {
+            terminal::announce(
+                "Its disk has the cluster's keys. If someone else may get it, run `clusterctl ca rotate`.",
+            );
+        }
+        if cluster.machines.machines.iter().filter(|machine| machine.master.is_some()).count() == 2 {
+            terminal::announce(
+                "With two masters, the cluster needs both. Add a third: clusterctl join ssh://HOST",
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,5 @@
+ARG BASE=debian:bookworm-slim
+FROM $BASE
+RUN command -v keepalived || { apt-get update && apt-get install -y --no-install-recommends keepalived curl; }
+COPY start.sh /start.sh
+ENTRYPOINT ["sh", "/start.sh"]

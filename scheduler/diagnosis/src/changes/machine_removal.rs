@@ -1,0 +1,188 @@
+//! What is left to do until an agent can be forgotten without a loss. Pure.
+//!
+//! The next step follows from the state alone, so any client continues a removal. Whatever would lose data is refused before the
+//! first step.
+
+use base::ids::{AgentId, TaskId};
+use planner::placement::PlanOptions;
+use state::agent_condition::ObservedConditions;
+use state::{Agent, Presence, ReplicaRole, Scheduling, State, Volume, VolumeTransferKind, short_task};
+
+use crate::forecast::shortages_without;
+use crate::reasons::Recovery;
+
+/// What the person has said.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RemovalTerms {
+    /// The machine is off, if it does not respond.
+    pub is_off: bool,
+    /// Data that no other machine has may be given up.
+    pub wipes: bool,
+    /// The other machines may lack room.
+    pub is_forced: bool,
+    /// Time for its tasks to leave, once its volumes have.
+    pub deadline_millis: u64,
+}
+
+/// The next thing to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RemovalStep {
+    /// Drain the agent, without a deadline.
+    Drain,
+    /// Have the tasks that can move start elsewhere, since the machine is off.
+    GiveUpTasks,
+    /// Switch this volume to its mirror.
+    FailOver(TaskId),
+    /// Move all volumes.
+    MoveVolumes,
+    /// Give the drain its deadline. That comes after the volumes, whose tasks have to run while they are copied.
+    SetDeadline,
+    /// Its work has not arrived on other machines yet.
+    Wait(String),
+    /// Its work is elsewhere. These may still be waited for, after its master has left.
+    Leave(Option<String>),
+}
+
+/// Returns the next step, or why the removal must not go on.
+pub fn next_step(
+    state: &State,
+    agents: &ObservedConditions,
+    agent: &Agent,
+    terms: RemovalTerms,
+    options: PlanOptions<'_>,
+) -> Result<RemovalStep, String> {
+    let (id, host) = (&agent.id, &agent.info.hostname);
+    if agent.presence == Presence::NotLost && agents.is_awaited(id) {
+        return Ok(RemovalStep::Wait(format!("{host} has not connected to the new leader yet")));
+    }
+    let is_away = |id: &AgentId| {
+        agents.silent_seconds(id).is_some()
+            || state.agents.get(id).is_none_or(|it| it.presence == Presence::Lost)
+    };
+    let (is_dead, mirrored) = (is_away(id), state.mirror_sets());
+    let has_mirror = |volume: &Volume<'_>| volume.snapshot().is_ok_and(|snapshot| snapshot.copy.agent == *id);
+    if let Some(volume) =
+        mirrored.iter().find(|it| has_mirror(it) && is_away(&it.first().agent) && !terms.wipes)
+    {
+        return Err(format!(
+            "{host} has the mirror of {}, whose own machine does not respond. `clusterctl status` shows how to go on with it",
+            volume.first().path()
+        ));
+    }
+    let volumes = state.volumes_on(id);
+    if is_dead && !terms.is_off && !(agent.tasks.is_empty() && (volumes.is_empty() || terms.wipes)) {
+        return Err(format!(
+            "{host} does not respond, so its tasks may still run. Make sure that it is off and stays off, and add --machine-is-off"
+        ));
+    }
+    let mut steps = Vec::new();
+    for volume in &volumes {
+        steps.extend(match is_dead || agents.is_disk_dead(id) {
+            true => without_source(state, volume, is_dead, terms)?,
+            false => with_source(state, volume, agent, terms)?,
+        });
+    }
+    if !agent.is_draining() {
+        let shortages =
+            if is_dead || terms.is_forced { Vec::new() } else { shortages_without(state, agent, options) };
+        return match shortages.is_empty() {
+            true => Ok(RemovalStep::Drain),
+            false => Err(format!(
+                "The other machines lack memory: {}. Add a machine first, or add --force",
+                shortages.join("; ")
+            )),
+        };
+    }
+    if is_dead && (agent.presence != Presence::Lost || state.tasks_on(id).any(|task| task.can_move())) {
+        return Ok(RemovalStep::GiveUpTasks);
+    }
+    if let Some(step) = steps.into_iter().min_by_key(|step| matches!(step, RemovalStep::Wait(_))) {
+        return Ok(step);
+    }
+    if let Some(task) = state.tasks_on(id).next().filter(|_| !is_dead) {
+        return Ok(match agent.scheduling {
+            Scheduling::Draining { deadline: Some(at) }
+                if at <= state.now.plus_millis(terms.deadline_millis) =>
+            {
+                RemovalStep::Wait(format!(
+                    "{} has not left {host}, and is stopped at {at}",
+                    task.id.instance.owner
+                ))
+            }
+            _ => RemovalStep::SetDeadline,
+        });
+    }
+    let is_unprotected = |volume: &&Volume<'_>| {
+        let is_due = volume.setting().is_some() && !is_away(&volume.first().agent);
+        let can_be_made = state.agents.values().any(|other| volume.can_be_on(other) && !is_away(&other.id));
+        // A machine that works keeps the last good mirror for as long as the next one fails.
+        let is_missing = volume.snapshot().is_err() || has_mirror(volume);
+        let has_failed =
+            volume.mirrors().any(|mirror| mirror.failure.is_some()) && (is_dead || !has_mirror(volume));
+        is_due && can_be_made && is_missing && !has_failed
+    };
+    let mirror = mirrored
+        .iter()
+        .find(is_unprotected)
+        .map(|it| format!("the new mirror of {} is not complete", it.first().path()));
+    let uploads = (!is_dead && state.trees_leaving(agent) > 0)
+        .then(|| "uploads are copied to other machines".to_owned());
+    Ok(RemovalStep::Leave(mirror.or(uploads)))
+}
+
+fn with_source(
+    state: &State,
+    volume: &Volume<'_>,
+    agent: &Agent,
+    terms: RemovalTerms,
+) -> Result<Option<RemovalStep>, String> {
+    let (claim, name) = (volume.first(), volume.first().path());
+    if let Some(transfer) = &claim.copies.transfer {
+        return Ok(Some(RemovalStep::Wait(format!("the {} of {name} is in progress", transfer.kind.name()))));
+    }
+    let has_failed = agent.is_draining()
+        && claim.copies.failed_at >= agent.scheduling_since
+        && !claim.copies.is_failure_dismissed;
+    if let Some(failure) = claim.copies.failure.as_ref().filter(|_| has_failed) {
+        let cancel = format!("clusterctl volumes cancel {}", short_task(&claim.task));
+        return Err(format!(
+            "{name} has not moved. {failure}. To try again, run `{cancel}`, and repeat the command"
+        ));
+    }
+    match state.target_for_claim(claim, |other| other.presence == Presence::NotLost && !other.is_cordoned()) {
+        Some(_) => Ok(Some(RemovalStep::MoveVolumes)),
+        None if terms.wipes => Ok(None),
+        None => Err(format!(
+            "No other machine has room for {name} and meets the constraints of its apps. Change those, or add such a machine"
+        )),
+    }
+}
+
+fn without_source(
+    state: &State,
+    volume: &Volume<'_>,
+    is_dead: bool,
+    terms: RemovalTerms,
+) -> Result<Option<RemovalStep>, String> {
+    let (claim, name) = (volume.first(), volume.first().path());
+    let transfer = claim.copies.transfer.as_ref().filter(|transfer| !transfer.kind.reads_data());
+    // A failover waits for tasks that a dead machine will never report.
+    let is_stuck = |kind| kind == VolumeTransferKind::Failover && is_dead && volume.tasks().next().is_some();
+    if let Some(transfer) = transfer.filter(|transfer| !is_stuck(transfer.kind)) {
+        return Ok(Some(RemovalStep::Wait(format!("the {} of {name} is in progress", transfer.kind.name()))));
+    }
+    match (volume.best_replica(None).map(|best| best.role), Recovery::of(state, volume, is_dead)) {
+        (Some(ReplicaRole::Mirror), _) => Ok(Some(RemovalStep::FailOver(claim.task.clone()))),
+        // `--wipe` is for what has no copy at all.
+        (_, Some(recovery)) if !terms.wipes || volume.snapshot().is_ok() => Err(format!(
+            "{name} is only on that machine and in a backup. First, {recovery}. Then repeat the command"
+        )),
+        _ if terms.wipes => Ok(None),
+        (Some(_), _) => {
+            Err(format!("{name} has only a backup, and no machine has room to restore it. Add one first"))
+        }
+        _ => Err(format!(
+            "{name} has no mirror and no backup. Start the machine again, or give up that data with --wipe"
+        )),
+    }
+}
