@@ -24,13 +24,24 @@ const PROJECT: &str = r#"
 x-box: &box {image: gantry/bench-compose, init: true, restart: always, command: busybox sleep 9999}
 services:
   db: {<<: *box, healthcheck: {test: [CMD, busybox, "true"], interval: 5s}}
-  web: {<<: *box, command: "busybox ${PROGRAM:-httpd} -f -h /bin", environment: {RELEASE: $RELEASE}, ports: ["$PORT:80"]}
+  web:
+    <<: *box
+    command: busybox ${PROGRAM:-httpd} -f -h /bin
+    environment: {RELEASE: $RELEASE}
+    ports: ["$PORT:80"]
+    deploy: {update_config: {monitor: $RELEASE}}
   worker: {<<: *box, environment: {PROGRAM: "${PROGRAM:-}"}}
   cache: *box
 "#;
-/// Each step with its release, and the most that it may take of Compose's time.
-const STEPS: [(&str, &str, Option<f64>); 3] =
-    [("first up", "1", Some(1.2)), ("one service changed", "2", Some(2.0)), ("unchanged", "2", None)];
+/// Each step with its release, and the most that it may take of Compose's time. A release is called after the time for which its new
+/// container is watched, by default 5 s.
+const STEPS: [(&str, &str, Option<f64>); 5] = [
+    ("first up", "5000ms", Some(1.2)),
+    ("one service changed", "5s", Some(2.0)),
+    ("the same with `monitor: 1s`", "1s", None),
+    ("the same with `monitor: 0s`", "0s", None),
+    ("unchanged", "0s", None),
+];
 const CRASH_SECONDS_MAX: f64 = 15.0;
 
 /// Returns the seconds that a command takes, and how many requests to `port` fail meanwhile.
@@ -93,11 +104,11 @@ fn measure(options: &ComposeArgs, reference: &Path, scratch: &Path) -> anyhow::R
         }
         if side == 1 {
             let begin = Instant::now();
-            let crashed = compose(side, "3", &["up"]).env("PROGRAM", "false").output()?;
+            let crashed = compose(side, "5s", &["up"]).env("PROGRAM", "false").output()?;
             ensure!(!crashed.status.success(), "a release that crashes has passed");
             crashes.push(begin.elapsed().as_secs_f64());
         }
-        output_of(&mut compose(side, "2", &["down"]))?;
+        output_of(&mut compose(side, "0s", &["down"]))?;
     }
     let crash = crate::median(crashes);
     let mut is_met = failed[1] == 0 && crash <= CRASH_SECONDS_MAX;
