@@ -50,6 +50,7 @@ pub enum Slot {
 /// Something to do.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
+#[allow(clippy::large_enum_variant, reason = "most are commands, and few exist at a time")]
 pub enum Action {
     /// Propose a command.
     Propose(Command),
