@@ -22,7 +22,7 @@ const LAPTOP: &str = r#"mkdir bin .ssh; ssh-keygen -q -t ed25519 -N '' -f key; e
 const SSH: &str = r#"#!/bin/bash
 echo "$*" >>"$HOME/ssh.log"
 # A token has a random name, which doesn't make its step a new one.
-cut=$HOME/cuts/$(echo "${*%admin-??????}" | md5sum | cut -c -32)
+cut=$HOME/cuts/$(echo "${*%admin-??????*}" | md5sum | cut -c -32)
 [[ $* = *'--- gantry ---'* ]] && mkfifo "$cut" 2>/dev/null || exec @SSH@ -F "$HOME/.ssh/config" "$@"
 @SSH@ -F "$HOME/.ssh/config" -oControlPath=none "$@" <&0 >"$cut" &
 grep -q -e '--- gantry ---' "$cut"; kill -KILL $! 2>/dev/null; exit 255
