@@ -7,7 +7,8 @@ use base::ids::{DeploymentId, GroupId};
 use base::time::Timestamp;
 use state::agent_condition::ObservedConditions;
 use state::{
-    AppEntry, Deploy, GroupDeploy, GroupRelease, GroupRequest, PutApp, ReleaseNote, ReleaseParts, State,
+    AppEntry, Deploy, GroupDeploy, GroupRelease, GroupRequest, Presence, PutApp, ReleaseNote, ReleaseParts,
+    State,
 };
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
@@ -17,6 +18,8 @@ use crate::reasons::ProblemReason;
 
 /// Errors that begin this soon after a release are put down to it. Its tasks have to start, and a visitor has to come.
 const SUSPECT_MILLIS: u64 = 600_000;
+/// Time from the loss of a machine in which its visitors' errors are measured.
+const NOTICED_MILLIS: u64 = 60_000;
 /// From this share of errors on, the app counts as down.
 const DOWN_PERCENT: u8 = 90;
 /// From this share on, a release is clearly worse than the one before, which had less than a tenth.
@@ -54,7 +57,20 @@ enum Suspect<'s> {
     Change,
 }
 
-/// There is none if a machine of the group's tasks is away, which explains the errors better.
+/// Whether a machine of the group's tasks is away, or an app has had to start again since one was lost during the errors.
+fn has_lost_a_machine(state: &State, agents: &ObservedConditions, group: &GroupId, since: Timestamp) -> bool {
+    let lost = state.agents.values().filter(|agent| agent.presence == Presence::Lost);
+    let lost_at =
+        lost.map(|agent| agent.presence_since).filter(|at| at.plus_millis(NOTICED_MILLIS) >= since).min();
+    state.apps_in(group.as_str()).any(|entry| {
+        let tasks = || state.tasks_of(&entry.app.id);
+        let is_service = entry.unfinished_instances() > 0 && entry.app.schedule.is_none();
+        tasks().any(|task| task.is_unreachable() || agents.silent_seconds(&task.agent).is_some())
+            || is_service && lost_at.is_some_and(|at| tasks().all(|task| task.staged_at >= at))
+    })
+}
+
+/// There is none if the loss of a machine explains the errors better.
 fn suspect<'s>(
     state: &'s State,
     agents: &ObservedConditions,
@@ -63,8 +79,7 @@ fn suspect<'s>(
     now: Timestamp,
 ) -> Option<Suspect<'s>> {
     let group = GroupId::of_app(&entry.app.id);
-    let mut tasks = state.apps_in(group.as_str()).flat_map(|other| state.tasks_of(&other.app.id));
-    if tasks.any(|task| task.is_unreachable() || agents.silent_seconds(&task.agent).is_some()) {
+    if has_lost_a_machine(state, agents, &group, since) {
         return None;
     }
     let is_suspect = |version: Timestamp| version <= since && since.millis_since(version) <= SUSPECT_MILLIS;
@@ -140,4 +155,32 @@ pub fn rollbacks_for_visitors(
     BTreeMap::from_iter(worse.filter_map(|(id, errors)| rollback(state.app(id)?, errors)))
         .into_values()
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use state::Command;
+    use state::testing::cluster::{TestState, app};
+
+    use super::*;
+
+    #[test]
+    fn a_lost_machine_explains_errors_also_after_its_tasks_were_replaced() {
+        let mut test = TestState::new(3);
+        let tasks = test.run_app(app("/shop/db", json!({"instances": 1})));
+        let (since, group) = (test.state.now, GroupId::parse("/shop").unwrap());
+        let explains = |test: &TestState, since| {
+            has_lost_a_machine(&test.state, &ObservedConditions::default(), &group, since)
+        };
+        test.advance(1_000);
+        test.run(Command::MarkAgentLost { id: test.agent(2) });
+        assert!(!explains(&test, since), "it had none of the group's tasks");
+        test.run(Command::MarkAgentLost { id: test.agent(0) });
+        assert!(explains(&test, since));
+        test.run(Command::Expunge { tasks });
+        assert!(explains(&test, since));
+        test.start_task("/shop/db", 1, 31_000);
+        assert!(explains(&test, since) && !explains(&test, since.plus_millis(2 * NOTICED_MILLIS)));
+    }
 }
