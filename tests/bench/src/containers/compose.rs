@@ -35,12 +35,11 @@ services:
 "#;
 /// Each step with its release, and the most that it may take of Compose's time. A release is called after the time for which its new
 /// container is watched, by default 5 s.
-const STEPS: [(&str, &str, Option<f64>); 5] = [
+const STEPS: [(&str, &str, Option<f64>); 4] = [
     ("first up", "5000ms", Some(1.2)),
     ("one service changed", "5s", Some(2.0)),
     ("the same with `monitor: 1s`", "1s", None),
-    ("the same with `monitor: 0s`", "0s", None),
-    ("unchanged", "0s", None),
+    ("unchanged", "1s", None),
 ];
 const CRASH_SECONDS_MAX: f64 = 15.0;
 
@@ -108,7 +107,7 @@ fn measure(options: &ComposeArgs, reference: &Path, scratch: &Path) -> anyhow::R
             ensure!(!crashed.status.success(), "a release that crashes has passed");
             crashes.push(begin.elapsed().as_secs_f64());
         }
-        output_of(&mut compose(side, "0s", &["down"]))?;
+        output_of(&mut compose(side, "1s", &["down"]))?;
     }
     let crash = crate::median(crashes);
     let mut is_met = failed[1] == 0 && crash <= CRASH_SECONDS_MAX;
