@@ -291,7 +291,11 @@ impl State {
         let has_canaries = self.deployment_of(&app.id).is_some_and(|one| one.has_canaries(&app.id));
         let effective = self.effective_definition(entry);
         let wanted = effective.instances;
-        let count = if has_canaries {
+        let is_current = definition.config_version() == app.config_version();
+        let count = if has_canaries && is_current && self.feature_level().since_0_6() {
+            // These tasks never become outdated ones, so they have to count by themselves.
+            wanted.saturating_sub(summary.outdated).min(summary.max_placements(app))
+        } else if has_canaries {
             // Canaries run beside the old tasks, and take the place of none.
             wanted.saturating_sub(summary.outdated)
         } else if summary.migrating > 0 || summary.ending > 0 {

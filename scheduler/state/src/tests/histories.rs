@@ -44,6 +44,45 @@ pub(super) fn apply_history<S: std::fmt::Debug>(
     Ok(batches)
 }
 
+#[test]
+fn tasks_of_a_definition_that_became_stable_beside_its_canaries_are_counted() {
+    let put = |app, command, depends| HistoryStep::Put {
+        app,
+        instances: 1,
+        command,
+        over: 0,
+        depends,
+        force: false,
+    };
+    let place = |ports: &[u16]| HistoryStep::Place { app: 0, agent: 0, ports: ports.to_vec() };
+    let complete = |deployment| HistoryStep::Complete { deployment, ahead: false };
+    let finish = HistoryStep::Report {
+        task: 0,
+        state: TaskState::Finished,
+        back: 0,
+        elsewhere: false,
+        unhealthy: false,
+        failures: 0,
+    };
+    let steps = [
+        put(0, 1, 1),
+        put(3, 1, 0),
+        place(&[31_000]),
+        complete(2),
+        HistoryStep::PutAll { command: 0, force: true },
+        complete(0),
+        put(2, 0, 3),
+        put(4, 0, 3),
+        complete(1),
+        place(&[31_000]),
+        finish,
+        place(&[31_000, 31_001]),
+    ];
+    let mut test = TestState::new(2);
+    apply_history(&mut test, &steps, TestState::command).unwrap();
+    assert_eq!(test.tasks("/a").len(), 1);
+}
+
 fn bytes(state: &State) -> Vec<Vec<u8>> {
     state.snapshot().collect()
 }
