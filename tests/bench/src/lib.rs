@@ -124,6 +124,9 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Compose(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
             containers::compose::run(options)
         }
+        BenchCommand::BadRelease(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
+            containers::bad_release::run(options)
+        }
         _ if cfg!(debug_assertions) => exec_optimized(),
         BenchCommand::Compose(options) => containers::compose::run(options),
         BenchCommand::BadRelease(options) => bad_release::run(options),
