@@ -54,6 +54,7 @@ pub fn environment(input: &EnvInput<'_>) -> BTreeMap<String, String> {
         env.insert("GANTRY_ATTEMPT".to_owned(), input.task.incarnation.to_string());
     }
     env.extend(input.identity.into_iter().flat_map(identity));
+    env.extend(input.identity.into_iter().filter(|_| input.app.members).flat_map(member_names));
     env.extend(labels(&input.app.labels));
     let own = input.app.env.iter().filter_map(|(name, value)| match value {
         EnvValue::Plain(text) => Some((name.clone(), text.clone())),
@@ -148,6 +149,13 @@ fn identity(identity: &InstanceIdentity) -> [(String, String); 6] {
         ("ATTEMPT", attempt.to_string()),
     ]
     .map(|(name, value)| (format!("GANTRY_{name}"), value))
+}
+
+/// The names that a member and all members have on the cluster network.
+fn member_names(identity: &InstanceIdentity) -> [(String, String); 2] {
+    let name = |index: u32| format!("{}-{}", identity.role, index + 1);
+    let all = Vec::from_iter((0..identity.count).map(name)).join(",");
+    [("GANTRY_MEMBER".to_owned(), name(identity.index)), ("GANTRY_MEMBERS".to_owned(), all)]
 }
 
 /// The image of a DOCKER container; images of Mesos' own containerizer do not set the variable.

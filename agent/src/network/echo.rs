@@ -31,32 +31,22 @@ pub(super) fn reachability(
     machines: &[Ipv4Addr],
     table: impl Fn() -> Option<NetworkTable>,
 ) -> io::Result<Vec<Reachability>> {
-    let socket =
-        net::socket_with(AddressFamily::INET, SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::ICMP))?;
-    // Its methods are those of any socket for datagrams.
-    let socket = UdpSocket::from(socket);
-    socket.set_read_timeout(Some(RESEND_AFTER / 10))?;
-    let (id, sizes) = (fastrand::u16(..), [HEADERS_BYTES, links::bridge_mtu()?]);
+    let (mut socket, sizes) = (EchoSocket::open()?, [HEADERS_BYTES, links::bridge_mtu()?]);
     let mut open: BTreeSet<_> =
         machines.iter().flat_map(|machine| sizes.map(|size| (*machine, size))).collect();
     let before = table();
     let asked = |machine: &Ipv4Addr| containers_beside(*machine, before.as_ref()).take(CONTAINERS_ASKED);
     open.extend(machines.iter().flat_map(asked).map(|container| (container, HEADERS_BYTES)));
-    let (begun, mut buffer) = (Instant::now(), vec![0; 1 << 16]);
+    let begun = Instant::now();
     while !open.is_empty() && begun.elapsed() < PATIENCE {
-        for (machine, size) in &open {
-            let _counts_as_lost = socket.send_to(&echo_request(id, size - HEADERS_BYTES), (*machine, 0));
-        }
+        open.iter().for_each(|(machine, size)| socket.ask(*machine, *size));
         let sent = Instant::now();
         while !open.is_empty() && sent.elapsed() < RESEND_AFTER {
-            // A reply has the type 0 and the id of its request.
-            if let Ok(size @ HEADERS_BYTES..) = socket.recv(&mut buffer)
-                && (buffer[20], &buffer[24..26]) == (0, &id.to_be_bytes())
+            if let Some((sender, size)) = socket.next_reply()
+                && open.remove(&(sender, size))
+                && !machines.contains(&sender)
             {
-                let sender = Ipv4Addr::new(buffer[12], buffer[13], buffer[14], buffer[15]);
-                if open.remove(&(sender, size)) && !machines.contains(&sender) {
-                    asked(&sender).for_each(|container| _ = open.remove(&(container, size)));
-                }
+                asked(&sender).for_each(|container| _ = open.remove(&(container, size)));
             }
         }
     }
@@ -71,6 +61,56 @@ pub(super) fn reachability(
         [true, true] => Reachability::Unreached,
     };
     Ok(machines.iter().map(of_machine).collect())
+}
+
+/// Asks each machine once, and returns those that have not answered in time.
+pub(super) fn unanswered(
+    mut machines: BTreeSet<Ipv4Addr>,
+    patience: Duration,
+) -> io::Result<BTreeSet<Ipv4Addr>> {
+    let mut socket = EchoSocket::open()?;
+    machines.iter().for_each(|machine| socket.ask(*machine, HEADERS_BYTES));
+    let sent = Instant::now();
+    while !machines.is_empty() && sent.elapsed() < patience {
+        if let Some((sender, _)) = socket.next_reply() {
+            machines.remove(&sender);
+        }
+    }
+    Ok(machines)
+}
+
+struct EchoSocket {
+    /// A raw one. Its methods are those of any socket for datagrams.
+    socket: UdpSocket,
+    id: u16,
+    buffer: Vec<u8>,
+}
+
+impl EchoSocket {
+    fn open() -> io::Result<Self> {
+        let socket = net::socket_with(
+            AddressFamily::INET,
+            SocketType::RAW,
+            SocketFlags::CLOEXEC,
+            Some(ipproto::ICMP),
+        )?;
+        // The default has no room for the replies of hundreds of machines.
+        let _needs_privileges = net::sockopt::set_socket_recv_buffer_size_force(&socket, 1 << 20);
+        let socket = UdpSocket::from(socket);
+        socket.set_read_timeout(Some(RESEND_AFTER / 10))?;
+        Ok(Self { socket, id: fastrand::u16(..), buffer: vec![0; 1 << 16] })
+    }
+
+    fn ask(&self, address: Ipv4Addr, size: usize) {
+        let _counts_as_lost = self.socket.send_to(&echo_request(self.id, size - HEADERS_BYTES), (address, 0));
+    }
+
+    /// Returns the sender and the size of the next packet, if it is a reply: that has the type 0, and the id of its request.
+    fn next_reply(&mut self) -> Option<(Ipv4Addr, usize)> {
+        let (size, packet) = (self.socket.recv(&mut self.buffer).ok()?, &self.buffer);
+        let is_reply = size >= HEADERS_BYTES && (packet[20], &packet[24..26]) == (0, &self.id.to_be_bytes());
+        is_reply.then(|| (Ipv4Addr::new(packet[12], packet[13], packet[14], packet[15]), size))
+    }
 }
 
 /// Returns the containers in the subnet of an address.

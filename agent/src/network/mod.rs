@@ -2,10 +2,11 @@
 //! that translates service addresses and keeps groups apart. All of that outlives the agent.
 //!
 //! `supervisor` follows the leader's tables. `kernel` applies one, with the `rules` for it, and by way of `links` and `netfilter`.
-//! `names` answers DNS from it, and `resets` ends connections to lost machines. `echo` tests the tunnels, for `network check` and for
-//! `tunnel_watch`, and `routes` finds what diverts their traffic.
+//! `names` answers DNS from it, and `resets` ends connections to lost or `interrupted` machines. `echo` tests the tunnels, for
+//! `network check`, `tunnel_watch` and `silence`, and `routes` finds what diverts their traffic.
 
 mod echo;
+mod interrupted;
 mod kernel;
 mod links;
 mod names;
@@ -14,6 +15,7 @@ mod netlink;
 mod resets;
 mod routes;
 mod rules;
+mod silence;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -149,6 +151,7 @@ pub(crate) struct NetworkHandle {
     /// What this machine does not reach, although it is set up.
     unreached: watch::Receiver<Option<String>>,
     _tunnel_watch: AbortOnDropHandle<()>,
+    _silence: AbortOnDropHandle<()>,
     _supervisor: AbortOnDropHandle<()>,
     _claim: Option<UnixDatagram>,
 }
@@ -167,6 +170,7 @@ impl NetworkHandle {
         let (found, unreached) = watch::channel(None);
         let watching =
             AbortOnDropHandle::new(tokio::spawn(tunnel_watch::run(supervisor.working.subscribe(), found)));
+        let pinging = tokio::spawn(silence::run(supervisor.working.subscribe(), input.clone()));
         let running = AbortOnDropHandle::new(tokio::spawn(supervisor.run(inputs)));
         Some(Self {
             input,
@@ -175,6 +179,7 @@ impl NetworkHandle {
             problem,
             unreached,
             _tunnel_watch: watching,
+            _silence: AbortOnDropHandle::new(pinging),
             _supervisor: running,
             _claim: claim,
         })

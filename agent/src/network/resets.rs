@@ -1,5 +1,5 @@
-//! Resets the TCP connections to tasks that were given up with their machine. Nothing else tells a client that waits for an answer,
-//! and one that sends finds out after a quarter of an hour. The messages are those of `linux/inet_diag.h`.
+//! Resets the TCP connections to tasks that were given up with their machine, and to former primaries. Nothing else tells a client
+//! that waits for an answer, and one that sends finds out after a quarter of an hour. The messages are those of `linux/inet_diag.h`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -23,33 +23,52 @@ const DESTROY_SOCKET: u16 = 21;
 const WAITING: u32 = 1 << 1 | 1 << 2 | 1 << 4;
 /// The ports and addresses of a socket, its interface, and a number that no other socket has.
 type SocketId = [u8; 48];
+/// The address of a socket, and that of its peer.
+pub(super) type Ends = [SocketAddrV4; 2];
 
 /// Resets the connections, of this machine and of the agent's containers, to what `now` has given up since `before`.
 pub(super) async fn run(before: Arc<NetworkTable>, now: Arc<NetworkTable>, docker: Option<Arc<dyn Runtime>>) {
+    reset_chosen(docker, move || {
+        let mut flows = BTreeSet::new();
+        netfilter::each_flow(libc::IPPROTO_TCP, None, |_, [caller, called, backend]| {
+            // A socket knows only the service address that it has called.
+            if now.settings.services().contains(called.ip()) && is_gone(&before, &now, backend) {
+                flows.insert([caller, called]);
+            }
+            // The caller may be outside the cluster, so both ends are reset. What a former primary has called itself stays open.
+            if now.has_deposed(backend) && !before.has_deposed(backend) {
+                flows.extend([[caller, called], [backend, caller]]);
+            }
+        })?;
+        Ok(move |ends @ [_, peer]: Ends| {
+            flows.contains(&ends) || now.settings.pool.contains(peer.ip()) && is_gone(&before, &now, peer)
+        })
+    })
+    .await;
+}
+
+fn is_gone(before: &NetworkTable, now: &NetworkTable, peer: SocketAddrV4) -> bool {
+    now.has_given_up(peer) && !before.has_given_up(peer)
+}
+
+/// Resets the sockets, of this machine and of the agent's containers, that pass the test which `choose` returns. That may block.
+pub(super) async fn reset_chosen<F: Fn(Ends) -> bool>(
+    docker: Option<Arc<dyn Runtime>>,
+    choose: impl FnOnce() -> io::Result<F> + Send + 'static,
+) {
     let namespaces = match docker {
         Some(docker) => docker.network_namespaces().await,
         None => Vec::new(),
     };
-    match on_own_thread(move || reset_all(&before, &now, &namespaces)).await {
+    match on_own_thread(move || reset_all(&choose()?, &namespaces)).await {
         Ok(0) => {}
-        Ok(count) => info!(count, "connections to tasks of a lost machine were reset"),
-        Err(error) => warn!(%error, "connections to tasks of a lost machine were not reset"),
+        Ok(count) => info!(count, "connections to lost tasks or former primaries were reset"),
+        Err(error) => warn!(%error, "connections to lost tasks or former primaries were not reset"),
     }
 }
 
 /// Leaves the thread in the last of the namespaces.
-fn reset_all(before: &NetworkTable, now: &NetworkTable, namespaces: &[PathBuf]) -> io::Result<usize> {
-    let is_gone = |peer| now.has_given_up(peer) && !before.has_given_up(peer);
-    // A socket knows only the service address that it has called.
-    let mut translated = BTreeSet::new();
-    netfilter::each_flow(libc::IPPROTO_TCP, None, |_, [caller, called, backend]| {
-        if now.settings.services().contains(called.ip()) && is_gone(backend) {
-            translated.insert([caller, called]);
-        }
-    })?;
-    let is_stale = |ends @ [_, peer]: [SocketAddrV4; 2]| {
-        translated.contains(&ends) || (now.settings.pool.contains(peer.ip()) && is_gone(peer))
-    };
+fn reset_all(is_stale: &impl Fn(Ends) -> bool, namespaces: &[PathBuf]) -> io::Result<usize> {
     let mut count = reset(is_stale)?;
     // A container may have ended meanwhile.
     for namespace in namespaces.iter().filter_map(|path| File::open(path).ok()) {
@@ -61,7 +80,7 @@ fn reset_all(before: &NetworkTable, now: &NetworkTable, namespaces: &[PathBuf]) 
 }
 
 /// Resets the sockets of this namespace for whose own address and peer `is_stale` holds, and returns their number.
-fn reset(is_stale: impl Fn([SocketAddrV4; 2]) -> bool) -> io::Result<usize> {
+fn reset(is_stale: impl Fn(Ends) -> bool) -> io::Result<usize> {
     let request = |family: u8, id: &SocketId| {
         [&[family, libc::IPPROTO_TCP as u8, 0, 0][..], &WAITING.to_ne_bytes(), id].concat()
     };
@@ -87,7 +106,7 @@ fn reset(is_stale: impl Fn([SocketAddrV4; 2]) -> bool) -> io::Result<usize> {
 }
 
 /// Java and Go speak IPv4 through sockets for IPv6.
-fn ends(family: u8, id: &SocketId) -> Option<[SocketAddrV4; 2]> {
+fn ends(family: u8, id: &SocketId) -> Option<Ends> {
     let end = |nth: usize| {
         let address = &id[4 + 16 * nth..];
         let ip = match i32::from(family) {

@@ -12,7 +12,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use feed::{NetworkRow, NetworkRows};
 use routes::{ListenAddress, ListenerKind};
 use spec::policy::ALL;
-use spec::wire::network::{Ipv4Net, NetworkTable};
+use spec::wire::network::{Ipv4Net, NetworkTable, machine_address};
 
 use super::{BRIDGE, TUNNEL};
 use crate::task::ContainerNetwork;
@@ -35,14 +35,37 @@ pub(super) struct RuleInputs {
     pub(super) loopback_as: Ipv4Addr,
     /// Those of the machine's ingress.
     pub(super) listeners: Vec<ListenAddress>,
+    /// The machines to avoid, by their addresses on the network.
+    pub(super) silent: BTreeSet<Ipv4Addr>,
 }
 
 impl RuleInputs {
     fn rules(&self, table: Option<NetworkTable>) -> Ruleset {
-        let Some(table) = table else { return Ruleset::default() };
+        let Some(mut table) = table else { return Ruleset::default() };
+        self.avoid_silent(&mut table);
         let mut rules = Ruleset::of(&table, self.subnet, self.loopback_as);
         rules.add_direct_ports(&table, self.subnet, &self.listeners);
         rules
+    }
+
+    /// Takes out the backends on silent machines, of each address that has others.
+    fn avoid_silent(&self, table: &mut NetworkTable) {
+        fn prefer<T>(backends: &mut Vec<T>, answers: impl Fn(&T) -> bool) {
+            if backends.iter().any(&answers) {
+                backends.retain(answers);
+            }
+        }
+        let silent = Vec::from_iter(
+            table.machines.iter().filter(|it| self.silent.contains(&machine_address(it.subnet))),
+        );
+        let answers =
+            |ip: &Ipv4Addr| !silent.iter().any(|it| it.subnet.contains(ip) || it.endpoint.ip() == *ip);
+        table.apps.iter_mut().for_each(|app| prefer(&mut app.backends, answers));
+        for backends in
+            table.services.iter_mut().flat_map(|it| it.tcp.values_mut().chain(it.udp.values_mut()))
+        {
+            prefer(backends, |backend| answers(backend.ip()));
+        }
     }
 
     pub(super) fn all_rules(&self) -> Ruleset {
@@ -54,6 +77,14 @@ impl RuleInputs {
     pub(super) fn changed_rules(&self, earlier: &Self, installed: Ruleset) -> Option<[Ruleset; 2]> {
         let changed = earlier.rows.changes(&self.rows).filter_map(NetworkRow::address);
         let mut ranges: BTreeSet<Ipv4Net> = changed.map(Into::into).chain([self.subnet]).collect();
+        if earlier.silent != self.silent
+            || !self.silent.is_empty()
+                && earlier.rows.excerpt([])?.machines != self.rows.excerpt([])?.machines
+        {
+            let services = self.rows.excerpt([])?.settings.services();
+            ranges.retain(|range| !services.contains(range));
+            ranges.insert(services);
+        }
         let mut after = self.rules(self.rows.excerpt(ranges.clone()));
         if after.callers != installed.callers {
             // A set of callers that comes or goes has containers of all machines.

@@ -1,7 +1,8 @@
 //! The task that follows the leader's tables, has this machine set up accordingly, and reports on it.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +46,8 @@ pub(super) struct NetworkInput {
     pub(super) docker: Option<Arc<dyn Runtime>>,
     /// The machine's address on Docker's default bridge.
     pub(super) engine_bridge: Option<IpAddr>,
+    /// The machines that do not answer this one, by their addresses on the network.
+    pub(super) silent: BTreeSet<Ipv4Addr>,
 }
 
 /// What an agent does for the network on its machine.
@@ -231,7 +234,8 @@ impl NetworkSupervisor {
             listeners = status.listeners;
         }
         let loopback_as = bridge.unwrap_or(machine_address(subnet));
-        let inputs = RuleInputs { rows: rows.clone(), subnet, loopback_as, listeners };
+        let inputs =
+            RuleInputs { rows: rows.clone(), subnet, loopback_as, listeners, silent: input.silent.clone() };
         match self.with_kernel(move |kernel| kernel.update(&table, inputs, checks_all)).await {
             Ok(KernelState { subnet, mtu, tunnel }) => NetworkOutcome {
                 containers: ContainerNetwork::Bridge { cluster, subnet, mtu },

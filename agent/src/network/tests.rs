@@ -34,6 +34,7 @@ fn a_difference_changes_rules_and_names_as_the_whole_table_would() {
         subnet: "10.208.0.0/23".parse().unwrap(),
         loopback_as: Ipv4Addr::LOCALHOST,
         listeners: Vec::new(),
+        silent: Default::default(),
     };
     let mut rng = fastrand::Rng::with_seed(1);
     let mut last = inputs(&table);
@@ -58,5 +59,29 @@ fn a_difference_changes_rules_and_names_as_the_whole_table_would() {
         last = next;
         installed = after;
         installed_whole = whole;
+    }
+}
+
+#[test]
+fn a_silent_machine_leaves_only_the_addresses_that_have_other_backends() {
+    let machine = json!({"key": vec![0; 32], "endpoint": "10.0.0.2:1", "subnet": "10.208.2.0/23"});
+    let table = json!({"cluster": uuid::Uuid::nil(), "settings": {"pool": "10.208.0.0/12", "port": 1}, "machines": [machine],
+        "containers": {}, "services": [{"address": "10.223.0.2", "name": "db", "tcp": {"1": ["10.0.0.1:7", "10.0.0.2:7"]}}],
+        "apps": [{"address": "10.223.0.1", "group": "/a", "names": [], "backends": ["10.208.0.2", "10.208.2.2"]},
+            {"address": "10.223.0.3", "group": "/a", "names": [], "backends": ["10.208.2.3"]}]});
+    let answering = RuleInputs {
+        rows: NetworkRows::of(serde_json::from_value(table).unwrap()),
+        subnet: "10.208.0.0/23".parse().unwrap(),
+        loopback_as: Ipv4Addr::LOCALHOST,
+        listeners: Vec::new(),
+        silent: Default::default(),
+    };
+    let silent = RuleInputs { silent: [Ipv4Addr::new(10, 208, 2, 1)].into(), ..answering.clone() };
+    let text = silent.all_rules().transaction(None);
+    let backends = ["10.208.0.2", "10.0.0.1", "10.208.2.3", "10.208.2.2", "10.0.0.2"];
+    assert_eq!(backends.map(|backend| text.contains(backend)), [true, true, true, false, false]);
+    for (from, to) in [(&answering, &silent), (&silent, &answering)] {
+        let [before, mut after] = to.changed_rules(from, from.all_rules()).unwrap();
+        assert_eq!(after.transaction(Some(&before)), to.all_rules().transaction(Some(&from.all_rules())));
     }
 }

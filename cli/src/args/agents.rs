@@ -30,6 +30,9 @@ pub enum AgentsVerb {
         /// Also move persistent volumes, one after the other, with a short stop of each task.
         #[arg(long)]
         move_volumes: bool,
+        /// Immediately stop the members that would stay to keep the majority of their app.
+        #[arg(long)]
+        force: bool,
         /// Return immediately instead of waiting until no task is left.
         #[arg(long)]
         detach: bool,

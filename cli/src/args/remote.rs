@@ -83,7 +83,7 @@ pub struct RebootArgs {
     /// Time that balancers and DNS get to notice that a machine's load balancer is withdrawn, and that it is back.
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub withdraw_time: Duration,
-    /// Also stop runs, and an app's last task if it finds no other agent.
+    /// Also stop runs, members that their majority needs, and an app's last task if it finds no other agent.
     #[arg(long)]
     pub force: bool,
     /// Do not ask.

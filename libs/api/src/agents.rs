@@ -154,6 +154,9 @@ described_objects! {
         /// Why a task of a drained agent is still there; absent while its replacement starts.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub stays_because: Option<String>,
+        /// Whether it stays beyond the deadline, since the members of its app need it for their majority.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        pub keeps_majority: bool,
         pub reserved: ResourceAmounts,
         pub ports: Vec<u16>,
         pub devices: Vec<String>,

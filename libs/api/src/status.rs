@@ -198,6 +198,9 @@ described_objects! {
         /// The combined result of the health checks; absent without one, and while the agent does not answer.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub healthy: Option<bool>,
+        /// Whether it gets the traffic, if the app has a `primaryCheck`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub primary: Option<bool>,
         /// How often its instance was started again, also by earlier versions of the app.
         pub restarts: u32,
         #[serde(skip_serializing_if = "Option::is_none")]

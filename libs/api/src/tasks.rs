@@ -32,6 +32,9 @@ described_objects! {
         pub outdated: Option<bool>,
         /// Its ports on the machine.
         pub ports: Vec<u16>,
+        /// Extension: whether it gets the traffic, if the app has a `primaryCheck`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub primary: Option<bool>,
         /// Extension: why the task does not run as wanted, or was started again lately.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub reason: Option<String>,

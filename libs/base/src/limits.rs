@@ -265,6 +265,10 @@ limits! {
     AGENT_ADDRESSES_MAX: usize = 64;
     /// Tasks on a machine whose loss `status` and a drain forecast. `machines forecast` takes any number.
     FORECAST_TASKS_MAX: usize = 2_000;
+    /// Instances of an app with `members` or `primaryCheck`. A quorum has three to seven, and each member takes an address.
+    MEMBERS_MAX: u32 = 16;
+    /// Machines that an agent pings in one round, to keep new connections away from silent ones.
+    WATCHED_MACHINES_MAX: usize = 256;
     /// Bytes of the log files that the Docker parameter `log-opt` lets a container keep: ten of 10 MB, as Nomad keeps by
     /// default. They are outside of its sandbox, so its `disk` does not count them. 422 beyond, unless the policy of the
     /// group lists the parameter.

@@ -15,6 +15,8 @@ use crate::table::{CLUSTER_SOURCE, Row, Table};
 
 /// The address of the rows about the cluster and its machines.
 const MACHINES: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
+/// Former primaries travel as the backends of this direct port. Agents of 0.5 ignore it, but could not read a new kind of fact.
+const DEPOSED: u16 = 0;
 
 /// The network table. It is empty while the network is not enabled.
 pub type NetworkRows = Table<NetworkRow>;
@@ -89,6 +91,9 @@ impl Row for NetworkRow {
         table.away.into_iter().for_each(|subnet| add(MACHINES, Fact::Away(subnet)));
         table.lost.into_iter().for_each(|range| add(MACHINES, Fact::Lost(range)));
         table.awaited.into_iter().for_each(|task| add(MACHINES, Fact::Awaited(task)));
+        for backend in table.deposed {
+            add(MACHINES, Fact::Direct { port: DEPOSED, is_udp: false, backend });
+        }
         for DirectPort { port, is_udp, backends } in table.direct_ports {
             backends.into_iter().for_each(|backend| add(MACHINES, Fact::Direct { port, is_udp, backend }));
         }
@@ -132,6 +137,7 @@ impl Row for NetworkRow {
                 Fact::Service(name) => table.services.push(ServiceAddress::new(*address, name)),
                 Fact::Tcp(port, to) => table.services.last_mut()?.tcp.entry(port).or_default().push(to),
                 Fact::Udp(port, to) => table.services.last_mut()?.udp.entry(port).or_default().push(to),
+                Fact::Direct { port: DEPOSED, backend, .. } => _ = table.deposed.insert(backend),
                 Fact::Direct { port, is_udp, backend } => {
                     direct.entry((port, is_udp)).or_default().push(backend)
                 }

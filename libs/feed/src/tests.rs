@@ -17,7 +17,7 @@ fn network(containers: std::ops::Range<u32>) -> Option<NetworkTable> {
         backends.iter().map(|address| (address.clone(), json!({"group": "/a"}))).collect();
     let table = json!({"cluster": uuid::Uuid::nil(), "settings": {"pool": "10.208.0.0/12", "port": 1}, "has_domains": true,
         "machines": [{"key": vec![1; 32], "endpoint": "10.0.0.1:1", "subnet": "10.208.0.0/23"}], "containers": containers,
-        "away": ["10.208.2.0/23"], "lost": ["10.0.0.2/32"], "awaited": ["10.0.0.2:80"],
+        "away": ["10.208.2.0/23"], "lost": ["10.0.0.2/32"], "awaited": ["10.0.0.2:80"], "deposed": ["10.208.0.2:0"],
         "direct_ports": [{"port": 80, "is_udp": true, "backends": ["10.208.0.2:1"]}],
         "apps": [{"address": "10.223.0.3", "group": "/a", "names": ["db"], "backends": backends},
             {"address": "10.223.0.1", "group": "/a", "names": ["db"], "backends": []}],

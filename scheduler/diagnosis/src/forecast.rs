@@ -12,7 +12,7 @@ use planner::placement::{AgentIndex, PlanOptions, TaskDemand, place};
 use serde::{Deserialize, Serialize};
 use spec::app::{App, UnreachableStrategy};
 use spec::wire::RestartStage;
-use state::{Agent, Goal, Presence, ReplicaRole, State, Task, Volume};
+use state::{Agent, Goal, Majority, Presence, ReplicaRole, State, Task, Volume};
 
 /// Number of machines, the fullest, for which the leader keeps a forecast.
 const WATCHED_MAX: usize = 10;
@@ -39,6 +39,10 @@ pub enum Fate {
     NoMirror { has_backup: bool },
     #[error("is interrupted")]
     Interrupted,
+    #[error("keeps its majority: {left} stay{}", if *.loses_primary { ", and choose another primary" } else { "" })]
+    KeepsMajority { left: Majority, loses_primary: bool },
+    #[error("loses its majority: only {0} stay")]
+    LosesMajority(Majority),
 }
 
 /// The memory that a task lacks.
@@ -55,11 +59,11 @@ impl Fate {
     /// Returns its name in the API.
     pub fn keyword(&self) -> &'static str {
         match self {
-            Self::Serves { .. } => "serves",
+            Self::Serves { .. } | Self::KeepsMajority { loses_primary: false, .. } => "serves",
             Self::Restarts { .. } | Self::AwaitsDecision { .. } => "restarts",
-            Self::FailsOver { .. } => "failsOver",
+            Self::FailsOver { .. } | Self::KeepsMajority { .. } => "failsOver",
             Self::NoRoom(_) | Self::NoRoomAtMirror { .. } => "doesNotFit",
-            Self::NoMachine | Self::NoMirror { .. } => "down",
+            Self::NoMachine | Self::NoMirror { .. } | Self::LosesMajority(_) => "down",
             Self::Interrupted => "interrupted",
         }
     }
@@ -71,7 +75,7 @@ impl Fate {
 
     /// Whether the app does not come back on the other machines.
     pub fn stays_down(&self) -> bool {
-        matches!(self, Self::NoMachine | Self::NoMirror { .. })
+        matches!(self, Self::NoMachine | Self::NoMirror { .. } | Self::LosesMajority(_))
     }
 }
 
@@ -134,7 +138,9 @@ pub fn fates_after_loss(
         }
         for app in volume.apps() {
             of_projects.extend(app.shares_machine.then(|| (GroupId::of_app(&app.id), fate.clone())));
-            fates.insert(app.id.to_string(), unless_served(state, &after, app, fate.clone()));
+            let fate = fate_of_members(state, app, lost, options)
+                .unwrap_or_else(|| unless_served(state, &after, app, fate.clone()));
+            fates.insert(app.id.to_string(), fate);
         }
     }
     let demand = |(app, tasks): (&&AppId, &Vec<_>)| {
@@ -180,6 +186,16 @@ pub fn fates_after_loss(
         fates.insert(app.id.to_string(), unless_served(state, &after, app, fate));
     }
     fates
+}
+
+fn fate_of_members(state: &State, app: &App, lost: &Agent, options: PlanOptions<'_>) -> Option<Fate> {
+    let is_silent =
+        |task: &Task| options.conditions.get(&task.agent).is_some_and(|it| it.silent_since.is_some());
+    let left = state
+        .majority_of(&app.id, |task| task.agent == lost.id || is_silent(task))
+        .filter(|it| it.all > 1)?;
+    let loses_primary = state.primary_of(&app.id).is_some_and(|task| task.agent == lost.id);
+    Some(if left.holds() { Fate::KeepsMajority { left, loses_primary } } else { Fate::LosesMajority(left) })
 }
 
 /// Returns `fate`, unless the app has tasks that go on serving.

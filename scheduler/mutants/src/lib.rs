@@ -115,6 +115,10 @@ pub enum Mutant {
     StaleEstimate,
     /// A forecast gives the same free memory to several apps.
     HopefulForecast,
+    /// Every task that passes the primary check gets traffic.
+    TwoPrimaries,
+    /// Members that are stopping count towards the majority.
+    CountStoppingMembers,
     /// The last ingress is withdrawn like any other.
     CloseLastDoor,
     /// Shared volumes are no longer connected once their app is removed.

@@ -74,6 +74,8 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::ForgetGroupMirror), 20),
     (SimMutant::Master(MasterMutant::StaleEstimate), 20),
     (SimMutant::Master(MasterMutant::HopefulForecast), 60),
+    (SimMutant::Master(MasterMutant::TwoPrimaries), 20),
+    (SimMutant::Master(MasterMutant::CountStoppingMembers), 40),
     (SimMutant::Master(MasterMutant::CloseLastDoor), 20),
     (SimMutant::Master(MasterMutant::PartUnmounted), 20),
     (SimMutant::Master(MasterMutant::MissAppChanges), 20),
@@ -149,6 +151,8 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | ForgetGroupMirror
                 | StaleEstimate
                 | HopefulForecast
+                | TwoPrimaries
+                | CountStoppingMembers
                 | CloseLastDoor
                 | PartUnmounted
                 | MissAppChanges

@@ -1,5 +1,6 @@
 //! Tests of the cluster network and of service addresses, each in namespaces of its own.
 
+mod members;
 mod one_machine;
 mod three_machines;
 mod two_machines;

@@ -267,3 +267,63 @@ fn connections_to_a_machine_that_is_off_are_reset_and_others_stay() -> anyhow::R
         other.check()
     })
 }
+
+#[test]
+fn new_connections_avoid_a_silent_machine_even_without_masters() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        start(&mut cluster)?;
+        cluster.run(&["network", "enable"])?;
+        deploy(&cluster, &[on("m2", service("/a/two", "api")?), on("m3", service("/a/three", "api")?)])?;
+        let call = format!(
+            "timeout 0.2 {} ask {}:80",
+            programs_dir()?.join("peer").display(),
+            address_of(&cluster, &format!("api.{DOMAIN}"))?
+        );
+        cluster.machines.iter_mut().for_each(|machine| machine.master = None);
+        let reaches_third = || Ok(shell(&cluster, 0, &call)?.contains("/a/three"));
+        wait_for("the third machine", reaches_third)?;
+        cluster.set_cut_off(2, true)?;
+        let cut_at = std::time::Instant::now();
+        wait_until("twenty answers in a row", || {
+            (0..20).try_for_each(|_| shell(&cluster, 0, &call).map(drop))
+        })?;
+        println!("it was avoided within {:.1?}", cut_at.elapsed());
+        cluster.set_cut_off(2, false)?;
+        wait_for("its return", reaches_third)
+    })
+}
+
+#[test]
+fn a_client_of_a_task_that_has_ended_during_a_short_silence_is_reset() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        start(&mut cluster)?;
+        cluster.run(&["network", "enable"])?;
+        deploy(&cluster, &[on("m3", service("/ended", "ended")?), on("m3", service("/kept", "kept")?)])?;
+        let peer = programs_dir()?.join("peer");
+        let connect = |name: &str| {
+            let address = format!("{}:80", address_of(&cluster, &format!("{name}.{DOMAIN}"))?);
+            wait_until(&address, || output(cluster.machines[0].command(&peer).args(["ask", &address])))?;
+            let client = Daemon::start(
+                cluster.machines[0].command(&peer).args(["wait", &address]),
+                &scratch.join(name),
+            )?;
+            wait_for("a connection", || Ok(client.last_lines().contains("connected"))).map(|()| client)
+        };
+        let (ended, mut kept) = (connect("ended")?, connect("kept")?);
+        let port = cluster.app("/ended")?["tasks"][0]["ports"][0].take();
+        cluster.set_cut_off(2, true)?;
+        // As in a reboot, the machine forgets the connection while nobody hears it.
+        shell(
+            &cluster,
+            2,
+            &format!(
+                "ss --kill state established sport = {port}; pkill -f '^[^ ]*peer serve .* /ended$'; sleep 15"
+            ),
+        )?;
+        cluster.set_cut_off(2, false)?;
+        wait_for("a reset", || Ok(ended.last_lines().contains("ConnectionAborted")))?;
+        kept.check()
+    })
+}

@@ -14,6 +14,8 @@ pub enum CheckKey {
     Health(u32),
     /// A readiness check, by its index in the app's `readinessChecks`.
     Readiness(u32),
+    /// The `primaryCheck`.
+    Primary,
 }
 
 /// The result of one probe.

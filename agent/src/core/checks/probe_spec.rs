@@ -118,12 +118,18 @@ pub fn probe_specs(target: &CheckTarget, agent: IpAddr) -> Vec<ProbeSpec> {
         ports: task_ports(&target.task, &target.app, &target.host_ports),
         container_network: target.app.networks.iter().any(|network| network.mode == NetworkMode::Container),
     };
-    let health =
-        (0..).zip(&target.app.health_checks).map(|(index, check)| health_spec(index, check, &endpoints));
+    let health = (0..)
+        .zip(&target.app.health_checks)
+        .map(|(index, check)| health_spec(CheckKey::Health(index), check, &endpoints));
     let readiness = (0..)
         .zip(&target.app.readiness_checks)
         .map(|(index, check)| readiness_spec(index, check, &endpoints));
-    let mut specs: Vec<ProbeSpec> = health.chain(readiness).collect();
+    let primary = target
+        .app
+        .primary_check
+        .iter()
+        .map(|check| health_spec(CheckKey::Primary, &check.as_health_check(), &endpoints));
+    let mut specs: Vec<ProbeSpec> = health.chain(readiness).chain(primary).collect();
     let age = Duration::from_millis(target.age_millis);
     for spec in &mut specs {
         spec.initial_delay = spec.initial_delay.saturating_sub(age);
@@ -231,10 +237,10 @@ enum PortRef {
     Index(usize),
 }
 
-fn health_spec(index: u32, check: &HealthCheck, endpoints: &TaskEndpoints<'_>) -> ProbeSpec {
+fn health_spec(key: CheckKey, check: &HealthCheck, endpoints: &TaskEndpoints<'_>) -> ProbeSpec {
     let action = health_action(check, endpoints).unwrap_or_else(ProbeAction::Impossible);
     ProbeSpec {
-        key: CheckKey::Health(index),
+        key,
         initial_delay: seconds(check.first_after_seconds()),
         start_period: seconds(check.grace_period_seconds),
         interval: seconds(check.interval_seconds.max(INTERVAL_SECONDS_MIN)),

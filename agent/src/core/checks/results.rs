@@ -10,7 +10,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use base::time::Timestamp;
-use spec::app::{App, HealthCheck, ReadinessCheck};
+use spec::app::{App, HealthCheck, PrimaryCheck, ReadinessCheck};
 use spec::wire::{HealthReport, ReadinessReport, TaskReport};
 
 use super::{ProbeResponse, ProbeResult};
@@ -41,7 +41,7 @@ pub fn verdict(report: &TaskReport, app: &App) -> [bool; 4] {
         report.health.iter().any(|result| !result.alive && result.consecutive_failures > 0),
         report.health.iter().any(ends_task),
         passed >= app.health_checks.len(),
-        report.readiness.iter().any(|result| result.ready),
+        report.readiness.iter().any(|result| result.ready && result.name != PrimaryCheck::RESULT),
     ]
 }
 

@@ -1,8 +1,9 @@
 //! Starts the checks of a running task, and applies their results to its report (`checks::results` counts them). Pure.
 
 use base::time::Timestamp;
-use spec::app::App;
+use spec::app::{App, PrimaryCheck};
 use spec::task::image::ImageHealth;
+use spec::wire::ReadinessReport;
 
 use super::{LocalTask, Phase, TaskContext};
 use crate::core::checks::{CheckKey, ProbeResult, results};
@@ -15,7 +16,11 @@ impl LocalTask {
         };
         let has_image_check = self.report.image.as_ref().is_some_and(|image| image.health.is_some());
         let follows_image = has_image_check && self.id().app().is_some() && !self.is_part();
-        if app.health_checks.is_empty() && app.readiness_checks.is_empty() && !follows_image {
+        if app.health_checks.is_empty()
+            && app.readiness_checks.is_empty()
+            && app.primary_check.is_none()
+            && !follows_image
+        {
             return;
         }
         let (host_ports, addresses) = (self.host_ports.to_vec(), self.report.addresses.clone());
@@ -40,6 +45,7 @@ impl LocalTask {
         let changed = match *key {
             CheckKey::Health(index) => self.on_health_result(index, &app, since, result, cx.now),
             CheckKey::Readiness(index) => self.on_readiness_result(index, &app, result),
+            CheckKey::Primary => return self.on_primary_result(result, cx),
         };
         let is_urgent = results::verdict(&self.report, &app) != before;
         let (waited, pause) = (cx.now.millis_since(self.reported_at), results::pause_millis(&app));
@@ -65,6 +71,19 @@ impl LocalTask {
         self.timer = self.prove(cx.now);
         self.queue_report(cx);
         self.save_checkpoint(cx);
+    }
+
+    /// Reports each change at once, since clients wait for it.
+    fn on_primary_result(&mut self, result: &ProbeResult, cx: &mut TaskContext<'_>) {
+        let (reports, name) = (&mut self.report.readiness, PrimaryCheck::RESULT);
+        match (result, reports.iter().position(|report| report.name == name)) {
+            (ProbeResult::Passed(_), None) => {
+                reports.push(ReadinessReport { name: name.to_owned(), ready: true, last_response: None });
+            }
+            (ProbeResult::Failed(..), Some(position)) => drop(reports.remove(position)),
+            _ => return,
+        }
+        self.report_results(cx);
     }
 
     fn on_health_result(

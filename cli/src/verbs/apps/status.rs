@@ -367,7 +367,8 @@ fn task_lines(status: &AppStatus, now: Timestamp) -> Vec<String> {
         };
         rows.add_row([
             short_task(&task.id),
-            state(&task.state, task.outdated, task.agent_silent_seconds),
+            state(&task.state, task.outdated, task.agent_silent_seconds)
+                + crate::verbs::tasks::role(task.primary),
             health,
             task.host.to_string(),
             ports(&task.ports),

@@ -35,8 +35,8 @@ pub async fn run(master: &MasterClient, output: Output, verb: AgentsVerb) -> any
                           `clusterctl rebalance` spreads them over all agents";
             schedule(master, output, &agent.agent, "resume", result).await
         }
-        AgentsVerb::Drain { agent, deadline, move_volumes, detach } => {
-            drain(master, output, &agent.agent, deadline, move_volumes, detach).await
+        AgentsVerb::Drain { agent, deadline, move_volumes, force, detach } => {
+            drain(master, output, &agent.agent, deadline, move_volumes, force, detach).await
         }
         AgentsVerb::Off(agent) => {
             let result = "is off: its tasks start elsewhere, and its persistent volumes wait for it";
@@ -192,6 +192,7 @@ async fn drain(
     name: &str,
     deadline: Duration,
     move_volumes: bool,
+    force: bool,
     detach: bool,
 ) -> anyhow::Result<()> {
     let agent = find(master, name).await?;
@@ -199,7 +200,8 @@ async fn drain(
     // An older master has no list of volumes, and would ignore the option.
     let moved = if move_volumes { volumes::on_agent(master, &agent.id).await? } else { Vec::new() };
     let option = if move_volumes { "&moveVolumes=true" } else { "" };
-    let request = format!("{path}/drain?deadline={}{option}", deadline.as_secs());
+    let force = if force { "&force=true" } else { "" };
+    let request = format!("{path}/drain?deadline={}{option}{force}", deadline.as_secs());
     let mut answer = master.call(Method::POST, &request, None).await?;
     if !detach {
         volumes::await_moves(master, output, &moved).await?;
@@ -275,7 +277,7 @@ fn progress(agent: &AgentDetails, said: &mut BTreeSet<String>) -> Vec<String> {
         let (app, Some(reason)) = (&task.app_id, task.stays_because.as_deref()) else { continue };
         let without_numbers = reason.replace(|letter: char| letter.is_ascii_digit() || letter == '.', "");
         if said.insert(format!("{app} {without_numbers}")) {
-            let end = deadline.filter(|_| task.state != "TASK_KILLING");
+            let end = deadline.filter(|_| task.state != "TASK_KILLING" && !task.keeps_majority);
             let end = end.map_or_else(String::new, |at| format!(", and is ended at {at}"));
             lines.push(format!("  {app} stays{end}: {reason}"));
         }

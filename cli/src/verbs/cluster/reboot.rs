@@ -220,7 +220,7 @@ async fn reboot(
             };
             wait(args.timeout, POLL_INTERVAL, moved).await?;
             whole_cluster(master, Some(machine)).await?;
-            schedule("drain?deadline=0").await?;
+            schedule(if args.force { "drain?deadline=0&force=true" } else { "drain?deadline=0" }).await?;
             let stopped = async || {
                 (read().await?.agent.task_count == 0).then_some(()).context("its tasks have not stopped")
             };
@@ -316,7 +316,11 @@ fn check_moved(agent: &AgentDetails, apps: &[AppHealth], is_alone: bool, force: 
             task.stays_because.as_ref().with_context(|| format!("{} is still moving", task.app_id))?;
         let here = tasks().filter(|other| other.app_id == task.app_id).count();
         let may_stop = app.is_some_and(|app| is_alone || app.is_tied_to_machines() || app.serving() > here);
-        ensure!(may_stop || force, "{} stays, and only --force stops it: {reason}", task.app_id);
+        ensure!(
+            may_stop && !task.keeps_majority || force,
+            "{} stays, and only --force stops it: {reason}",
+            task.app_id
+        );
     }
     Ok(())
 }

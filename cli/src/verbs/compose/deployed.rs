@@ -145,7 +145,12 @@ fn state<'r>(app: &Value, mut routes: impl Iterator<Item = &'r RouteInfo>, now: 
     let others = others.into_iter().filter(|(count, ..)| *count > 0);
     let others = others.map(|(count, word, style)| paint(style, &format!("{count} {word}")));
     let maintenance = routes.find_map(maintenance_note).map(|_| paint(YELLOW, "under maintenance"));
-    running.into_iter().chain(others).chain(maintenance).collect::<Vec<_>>().join(", ")
+    let primary = tasks.iter().filter(|task| task.primary.is_some()).max_by_key(|task| task.primary);
+    let primary = primary.map(|task| match task.primary {
+        Some(true) => format!("primary on {}", task.host),
+        _ => paint(RED, "no primary"),
+    });
+    running.into_iter().chain(others).chain(primary).chain(maintenance).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

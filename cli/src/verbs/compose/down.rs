@@ -1,4 +1,6 @@
 //! `compose down` and `compose rm`: they remove services, and on request their volumes. Other apps in the group stay.
+//!
+//! The volumes of members belong to their app, so that stays without instances unless they are to be deleted.
 
 use std::io::{BufRead, Read};
 
@@ -42,12 +44,13 @@ pub async fn down(
         |name: &str| args.volumes && compose::translate::is_deleted_by_down(project.as_ref(), name);
     if args.volumes {
         let (doomed, _) = sort_volumes(master, &deployed, removed, is_deleted).await?;
-        let ids = Vec::from_iter(doomed.iter().map(|(id, _)| id.as_str())).join(", ");
+        let members = services.iter().filter(|it| it.definition.members).map(|it| it.definition.id.as_str());
+        let ids = Vec::from_iter(doomed.iter().map(|(id, _)| id.as_str()).chain(members)).join(", ");
         let question = format!(
             "Delete {ids} from the cluster at {}, with all data and mirrors? [y/N]",
             master.base_url()
         );
-        ensure!(args.yes || doomed.is_empty() || confirm(&question).await?, "nothing was changed");
+        ensure!(args.yes || ids.is_empty() || confirm(&question).await?, "nothing was changed");
         backups::await_queued(master, &deployed.group).await?;
     }
     if let timeout_seconds @ Some(_) = args.stop.timeout {
@@ -59,8 +62,10 @@ pub async fn down(
         let running = services.iter().filter(runs).cloned().collect();
         control::apply(master, running, &TaskControl::Stop { timeout_seconds }).await?;
     }
-    let group = (is_whole && !deployed.has_other_apps).then_some(&*deployed.group);
-    print_results(output, remove(master, &services, group).await?)?;
+    let keeps_apps =
+        deployed.has_other_apps || services.iter().any(|it| it.definition.members && !args.volumes);
+    let group = (is_whole && !keeps_apps).then_some(&*deployed.group);
+    print_results(output, remove(master, &services, group, args.volumes).await?)?;
     delete_volumes(master, &deployed, removed, is_deleted).await?;
     if let Some(which) = &args.rmi {
         super::images::remove(master, &deployed, &args.stop.services, which == "all").await?;
@@ -85,7 +90,7 @@ pub async fn rm(
             return print_done(output, "nothing was removed; --force does not ask");
         }
     }
-    print_results(output, remove(master, &services, None).await?)?;
+    print_results(output, remove(master, &services, None, false).await?)?;
     delete_volumes(master, &deployed, Some(&services), |name| args.volumes && name.starts_with("anonymous."))
         .await
 }
@@ -111,13 +116,29 @@ pub async fn remove(
     master: &MasterClient,
     services: &[Service],
     group: Option<&str>,
+    wipes_members: bool,
 ) -> anyhow::Result<Vec<Value>> {
+    let (kept, services): (Vec<_>, Vec<_>) =
+        services.iter().cloned().partition(|it| it.definition.members && !wipes_members);
     let mut changes = Vec::new();
+    // They come first, since a protected project refuses this.
+    if !kept.is_empty() {
+        let ids = Vec::from_iter(kept.iter().map(|service| service.definition.id.clone()));
+        let suspended = Value::from_iter(ids.iter().map(|id| serde_json::json!({"id": id, "instances": 0})));
+        let answer: DeploymentResult =
+            master.call(Method::PUT, "/v2/apps?force=true", Some(&suspended)).await?;
+        terminal::print_error(&format!(
+            "these services stay without containers, and keep the data of their members: {}",
+            ids.join(", ")
+        ));
+        changes.push((&kept[..], AcceptedChange::of_many(&answer, ids.join(", "), ids, Vec::new())));
+    }
     for part in services.chunks(if group.is_some() { usize::MAX } else { 1 }) {
         let ids: Vec<String> = part.iter().map(|service| service.definition.id.clone()).collect();
         let path = group.map_or_else(|| app_path(&ids[0]), |group| format!("/v2/groups{group}"));
+        let wipe = if part.iter().any(|service| service.definition.members) { "&wipe=true" } else { "" };
         let answer: DeploymentResult =
-            master.call(Method::DELETE, &format!("{path}?force=true"), None).await?;
+            master.call(Method::DELETE, &format!("{path}?force=true{wipe}"), None).await?;
         changes.push((part, AcceptedChange::of_many(&answer, ids.join(", "), Vec::new(), ids)));
     }
     let mut results = Vec::new();

@@ -68,7 +68,8 @@ fn records_of(service: &Service) -> Vec<Value> {
             "exited" => format!("Exited ({code})"),
             "restarting" => format!("Restarting ({code})"),
             _ => "Created".to_owned(),
-        };
+        } + crate::verbs::tasks::role(task.and_then(|task| task.primary));
+        let number = task.map_or(number, |task| app.number_of(task, number));
         let name = match app.start_on_attach {
             true => app.id[1..].replace('/', "-"),
             false => format!("{}-{}-{number}", app.project(), app.name()),

@@ -18,8 +18,8 @@ const CHANGED_LABEL: &str = "gantry.secrets.changedAt";
 pub fn adapt(translation: &mut Translation) -> anyhow::Result<()> {
     for (service, app) in &mut translation.apps {
         ensure!(
-            app.schedule.is_none(),
-            "services.{service}: x-schedule needs masters of 0.6 or later. Nothing was changed"
+            app.schedule.is_none() && !app.members && app.primary_check.is_none(),
+            "services.{service}: x-schedule, x-members and x-primary-check need masters of 0.6 or later. Nothing was changed"
         );
         app.keep_exited = false;
         if std::mem::take(&mut app.shares_machine) {

@@ -142,7 +142,17 @@ fn into_one_off(mut app: AppDefinition, id: &str) -> AppDefinition {
     for network in app.networks.iter_mut().filter(|network| network.mode == NetworkMode::Container) {
         network.labels.insert("GANTRY_UNNAMED".into(), "true".into());
     }
+    if app.members {
+        // Their volumes are the members' own, so it gets none.
+        let volumes = &mut app.container.volumes;
+        volumes.retain(|mount| {
+            mount.persistent.is_none() && mount.host_path.iter().all(|path| path.is_absolute())
+        });
+        app.backup_exclude.clear();
+    }
     AppDefinition {
+        members: false,
+        primary_check: None,
         id: id.to_owned(),
         instances: Some(1),
         per_agent: false,

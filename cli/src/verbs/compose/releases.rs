@@ -78,7 +78,7 @@ impl PreparedRelease {
         older_masters::send_secrets(master, &self.deployed, &self.parts, &mut self.translation, false)
             .await?;
         // They go first, since they may hold the ports and names that their successors need.
-        down::remove(master, &self.removed().map(parse).collect::<Result<Vec<_>, _>>()?, None).await?;
+        down::remove(master, &self.removed().map(parse).collect::<Result<Vec<_>, _>>()?, None, false).await?;
         Ok(master
             .call(Method::PUT, &format!("/v2/apps?{QUERY}{query}"), Some(&self.document()["apps"]))
             .await?)

@@ -36,11 +36,17 @@ pub struct ServiceOutline {
     pub run_to_completion: bool,
     pub start_on_attach: bool,
     pub restart_in_place: bool,
+    pub members: bool,
 }
 
 impl ServiceOutline {
     pub fn name(&self) -> &str {
         self.labels.get(SERVICE_LABEL).map_or("", String::as_str)
+    }
+
+    /// Returns the number of the container at a position. A member keeps its own while others are missing.
+    pub fn number_of(&self, task: &TaskInfo, position: u32) -> u32 {
+        task.index.filter(|_| self.members).map_or(position, |index| index + 1)
     }
 
     pub fn project(&self) -> &str {
@@ -99,11 +105,15 @@ pub async fn replicas(
     let service = services.into_iter().next().unwrap_or_default();
     let mut tasks: Vec<TaskInfo> = containers(&service).into_iter().cloned().collect();
     if let Some(index) = replica.index {
-        ensure!(index.get() <= tasks.len(), "the service {name} has no container {index}");
-        tasks = vec![tasks.swap_remove(index.get() - 1)];
+        let mut numbered = tasks.into_iter().zip(1..);
+        let found = numbered
+            .find(|(task, position)| service.definition.number_of(task, *position) as usize == index.get());
+        tasks = vec![found.with_context(|| format!("the service {name} has no container {index}"))?.0];
     }
     tasks.retain(|task| state_of(task) != "created");
-    tasks.sort_by_key(|task| (state_of(task) != "running", task.agent_silent_seconds.is_some()));
+    tasks.sort_by_key(|task| {
+        (state_of(task) != "running", task.agent_silent_seconds.is_some(), task.primary != Some(true))
+    });
     ensure!(!tasks.is_empty(), "the service {name} is not running");
     Ok((service, tasks))
 }

@@ -112,6 +112,7 @@ pub(super) async fn prepare(
         let ids: Vec<&str> = orphans.drain(..).map(id_of).collect();
         local::warn(&format!("the project no longer has {}; --remove-orphans removes them", ids.join(", ")));
     }
+    volumes::check_members(master, &deployed, &translation, &args.data).await?;
     check::check(master, project, &translation, &orphans, args).await?;
     let checked = translation.apps.clone();
     let images = images::prepare(master, project, &mut translation, args).await?;

@@ -3,6 +3,7 @@
 mod docker;
 mod folder;
 mod host_paths;
+mod members;
 mod merge;
 mod run_output;
 mod task_copies;
@@ -21,6 +22,7 @@ use transfer::TransferBody;
 
 use self::docker::DockerData;
 use self::folder::FolderUpdate;
+pub use self::members::check_members;
 pub use self::run_output::fetch_output;
 pub use self::task_copies::refuse_changed_files;
 use super::deployed::DeployedProject;

@@ -149,7 +149,7 @@ pub async fn find_task(master: &MasterClient, id: &str, container: Option<&str>)
     Ok(running[0].clone())
 }
 
-/// Returns the task with this id, or the running tasks of the app or run with this id: at least one, and the healthy ones first.
+/// Returns the task with this id, or the running tasks of the app or run with this id: at least one, the primary and healthy ones first.
 /// The masters go on showing the tasks of an agent that does not answer as running, so those come last. If a `container` is named,
 /// that has to run.
 pub(super) async fn running_tasks(
@@ -172,7 +172,7 @@ pub(super) async fn running_tasks(
             let TaskList { mut tasks } = get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?;
             tasks.sort_by_key(|task| {
                 let passed = task.health_check_results.iter().filter(|result| result.alive).count();
-                (task.agent_silent_seconds.is_some(), std::cmp::Reverse(passed))
+                (task.agent_silent_seconds.is_some(), task.primary != Some(true), std::cmp::Reverse(passed))
             });
             let running = tasks
                 .into_iter()

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use api::CallerInfo;
+use anyhow::{Context, bail, ensure};
+use api::{CallerInfo, TaskList};
 use base::limits::EXEC_MESSAGE_BYTES_MAX;
-use client::{MasterClient, RestSocket};
+use client::{MasterClient, RestSocket, app_path};
 use futures_util::future::try_join_all;
 use futures_util::{SinkExt, StreamExt};
 use rustix::net::sockopt::set_socket_linger;
@@ -25,11 +25,15 @@ use crate::verbs::ids::find_logged;
 const ATTEMPTS_MAX: usize = 3;
 /// Time for a client that has said goodbye to close its connection.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
+/// Time between two questions whether another task has become the primary.
+const PRIMARY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Forwards each local port to its remote one, until the program is ended.
 pub async fn run(master: &MasterClient, id: &str, ports: &[(u16, u16)]) -> anyhow::Result<()> {
     let id = &find_logged(master, id).await?;
     running_tasks(master, id, None).await?;
+    let listed = master.get::<TaskList>(&format!("{}/tasks", app_path(id))).await;
+    let has_primary = listed.is_ok_and(|list| list.tasks.iter().any(|task| task.primary.is_some()));
     require_0_5(master, "port forwarding").await?;
     let caller: CallerInfo = master.get("/v1/whoami").await?;
     ensure!(caller.role != "view", "forwarding a port needs the role deploy, and {} has view", caller.name);
@@ -38,13 +42,40 @@ pub async fn run(master: &MasterClient, id: &str, ports: &[(u16, u16)]) -> anyho
     let servers = listeners.iter().zip(ports).map(async |(listener, &(_, port))| {
         terminal::announce(&format!("{} forwards to port {port} of {id}", listener.local_addr()?));
         local_port::serve(listener, async |local| {
-            if let Err(error) = relay(local, open(master, id, port)).await {
+            let relayed = match has_primary {
+                true => relay_to_primary(local, master, id, port).await,
+                false => relay(local, open(master, id, port)).await,
+            };
+            if let Err(error) = relayed {
                 terminal::print_error(&format!("port {port} of {id}: {error}"));
             }
         })
         .await
     });
     try_join_all(servers).await.map(drop)
+}
+
+async fn relay_to_primary(
+    local: TcpStream,
+    master: &MasterClient,
+    id: &str,
+    port: u16,
+) -> anyhow::Result<()> {
+    let primary = async || {
+        let TaskList { tasks } = master.get(&format!("{}/tasks", app_path(id))).await?;
+        let found = tasks.into_iter().find(|task| task.primary == Some(true));
+        found.map(|task| task.id).context("no task passes the primary check")
+    };
+    let task = primary().await?;
+    let deposed = async {
+        while !primary().await.is_ok_and(|current| current != task) {
+            tokio::time::sleep(PRIMARY_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        relayed = relay(local, open(master, &task, port)) => relayed,
+        () = deposed => bail!("another task has become the primary"),
+    }
 }
 
 async fn open(master: &MasterClient, id: &str, port: u16) -> anyhow::Result<RestSocket> {

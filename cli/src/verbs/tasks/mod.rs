@@ -69,7 +69,7 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
         rows.add_row([
             task.app_id.to_string(),
             short_task(&task.id),
-            state(shown, task.outdated == Some(true), task.agent_silent_seconds),
+            state(shown, task.outdated == Some(true), task.agent_silent_seconds) + role(task.primary),
             health(task),
             task.host.to_string(),
             ports(&task.ports),
@@ -102,6 +102,11 @@ pub fn state(state: &str, is_outdated: bool, silent_seconds: Option<u64>) -> Str
     let silence = silence.map_or_else(String::new, |seconds| format!(", agent silent {seconds}s"));
     let suffix = if is_outdated { ", old" } else { "" };
     paint(style, &format!("{}{suffix}{silence}", state.strip_prefix("TASK_").unwrap_or(state)))
+}
+
+/// Formats what follows the state of a task with a `primaryCheck`.
+pub fn role(is_primary: Option<bool>) -> &'static str {
+    is_primary.map_or("", |is_primary| if is_primary { ", primary" } else { ", standby" })
 }
 
 /// Formats the combined result of the health checks of a task in `/v2/tasks`. Within the grace period a failing

@@ -123,8 +123,9 @@ impl Translation {
                 own.lenders.iter().any(is_other_kind) && mounts.iter().any(|mount| !mount.per_instance);
             if let Some(key) = spreading_key(app).or(is_split.then_some("`mode: global`")) {
                 errors.push(format!(
-                    "services.{service}: its anonymous volume or VOLUME at {first} is on one machine, which rules out {key}. If the \
-                     data may end with each task, add `{{type: volume, target: {first}, x-persistent: false}}` to `volumes`"
+                    "services.{service}: its anonymous volume or VOLUME at {first} is on one machine, which rules out {key}. {}If the \
+                     data may end with each task, add `{{type: volume, target: {first}, x-persistent: false}}` to `volumes`",
+ if app.members { "Mount a named volume there. " } else { "" }
                 ));
             } else if app.per_agent {
                 warnings.push(format!("services.{service}: {first} is a volume of Docker on each machine, and `down` keeps those"));
@@ -154,7 +155,7 @@ fn spreading_key(app: &AppDefinition) -> Option<&'static str> {
     let spreads =
         |[_, operator, max]: &[String; 3]| operator == "MAX_PER" && max.parse().ok() < app.instances;
     let limit = app.constraints.iter().any(spreads).then_some("`max_replicas_per_node`");
-    app.autoscale.as_ref().map(|_| "`x-autoscale`").or(limit)
+    app.autoscale.as_ref().map(|_| "`x-autoscale`").or(limit).or(app.members.then_some("`x-members`"))
 }
 
 fn add_to_each_machine(app: &mut AppDefinition, mount: &SharedMount, generation: &str) {

@@ -52,6 +52,8 @@ objects! {
         backup_exclude: Vec<String>,
         pinned_images: BTreeMap<String, String>,
         indexed: bool,
+        members: bool,
+        primary_check: Option<spec::app::PrimaryCheck>,
         shared_volumes: Vec<SharedMount>,
         mirror: Option<spec::app::MirrorPolicy>,
         failover: Option<spec::app::FailoverPolicy>,
@@ -94,12 +96,17 @@ objects! {
         host_port: Option<u16>,
     }
 
-    /// A path of the machine with its `mode`, or a secret.
+    /// A path of the machine or a persistent volume, with its `mode`, or a secret.
     struct ContainerMount {
         container_path: String,
         host_path: Option<PathBuf>,
         mode: Option<&'static str>,
         secret: Option<String>,
+        persistent: Option<PersistentSize>,
+    }
+
+    struct PersistentSize {
+        size: u32,
     }
 
     struct Limits {
@@ -188,6 +195,15 @@ impl Route {
 impl AppDefinition {
     pub fn image(&self) -> &str {
         &self.container.docker.image
+    }
+
+    /// Returns the names of the volumes that each member has for itself.
+    pub fn member_volumes(&self) -> impl Iterator<Item = &String> {
+        self.container
+            .volumes
+            .iter()
+            .filter(|mount| mount.persistent.is_some())
+            .map(|mount| &mount.container_path)
     }
 
     /// Returns the names of the cluster's secrets that it uses.

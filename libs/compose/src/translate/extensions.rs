@@ -6,7 +6,9 @@ use super::setting::Setting;
 use crate::project::Project;
 
 /// The keys that protect data, each with the maps in which it is read or rejected, and with where it belongs.
-const PROTECTIVE: [(&str, &[&str], &str); 6] = [
+const PROTECTIVE: [(&str, &[&str], &str); 8] = [
+    ("x-members", &["services"], "a service"),
+    ("x-primary-check", &["services"], "a service"),
     ("x-schedule", &["services"], "a service"),
     ("x-mirror", &["", "services", "volumes"], "a service"),
     ("x-failover", &["", "services", "volumes"], "a service"),

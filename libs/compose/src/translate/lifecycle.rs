@@ -162,10 +162,14 @@ fn read_restart(draft: &mut AppDraft<'_>, must_complete: bool) {
         }
         _ => return at.reject("must be no, always, unless-stopped or on-failure[:ATTEMPTS]"),
     };
-    if draft.is_global() || draft.app.autoscale.is_some() {
+    if draft.is_global() || draft.app.members || draft.app.autoscale.is_some() {
         return match must_complete {
-            true => draft.service.reject("cannot complete, since it is global or scales automatically"),
-            false => at.ignore("a service that is global or scales automatically always restarts"),
+            true => draft
+                .service
+                .reject("cannot complete, since it is global, has members or scales automatically"),
+            false => {
+                at.ignore("a service that is global, has members or scales automatically always restarts")
+            }
         };
     }
     let attempts = attempts.filter(|attempts| *attempts > 0 && policy == RestartPolicy::OnFailure);
@@ -195,6 +199,10 @@ fn read_update(draft: &mut AppDraft<'_>) {
         ["order", "parallelism"]
             .iter()
             .for_each(|key| update.get(key).ignore("each machine stops its task first"));
+    } else if draft.app.members {
+        ["order", "parallelism"]
+            .iter()
+            .for_each(|key| update.get(key).ignore("members are updated one at a time"));
     } else {
         draft.app.upgrade_strategy.minimum_health_capacity = Some(healthy);
         draft.app.upgrade_strategy.maximum_over_capacity = Some(additional);
@@ -203,7 +211,10 @@ fn read_update(draft: &mut AppDraft<'_>) {
     let unchecked = draft.app.health_checks.first().map(|check| check.delay_seconds);
     let left = unchecked.map(|seconds| ReleaseOptions::MIN_HEALTHY_SECONDS.saturating_sub(seconds).max(1));
     draft.app.upgrade_strategy.min_healthy_seconds = update.get("monitor").seconds().or(left);
-    if draft.has_network() && draft.app.instances == Some(1) && draft.app.autoscale.is_none() {
+    if draft.has_network()
+        && (draft.app.instances == Some(1) || draft.app.members)
+        && draft.app.autoscale.is_none()
+    {
         // Its name leads to an address that stays, so nobody has to wait for DNS caches.
         draft.app.task_kill_delay_seconds = Some(1);
     }

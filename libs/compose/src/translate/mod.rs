@@ -11,6 +11,7 @@ pub mod definition;
 mod draft;
 mod extensions;
 mod lifecycle;
+mod members;
 mod mirrors;
 mod names;
 mod networks;
@@ -115,6 +116,7 @@ pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<T
         backups::read(draft);
         options::read(draft);
         placement::read(draft);
+        members::read(draft);
         ports::read(draft);
         secrets::read(project, &root, surroundings, draft, &mut translation.secrets);
         secrets::read_passwords(project, &root, surroundings, draft, &mut translation.secrets);

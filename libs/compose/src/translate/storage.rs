@@ -103,6 +103,7 @@ pub(super) fn read<'a>(
             MountSource::Memory => add_memory(draft, mount),
         }
     }
+    super::members::divide_volumes(surroundings, drafts);
     one_machine::read(&plan.mounts, drafts);
     share_constraints(drafts);
     storage
@@ -227,7 +228,7 @@ impl StoragePlan<'_> {
                     container_path: mount.target.clone(),
                     host_path: Some(path.to_owned()),
                     mode: Some(if mount.is_read_only { "RO" } else { "RW" }),
-                    secret: None,
+                    ..ContainerMount::default()
                 });
             }
         }

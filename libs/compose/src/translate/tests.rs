@@ -426,3 +426,38 @@ fn the_values_of_extensions_take_variables() {
         "services: {web: {image: x, volumes: ['data:/a']}}\nvolumes: {data: {x-backup: '${B:-false}'}}";
     assert_eq!(translated(text).apps["web"].backup_exclude, ["data"]);
 }
+
+#[test]
+fn members_get_their_own_volumes_and_never_those_that_have_data_or_other_users() {
+    let project = |keys: &str, other: &str| {
+        format!(
+            "services:\n  db: {{image: db, {keys}}}\n  web: {{image: web, {other}}}\nvolumes: {{data: }}\nx-mirror: true"
+        )
+    };
+    let usual =
+        "x-members: '${COUNT:-3}', volumes: ['data:/data'], x-primary-check: {path: /primary, port: '8008'}";
+    let document = json!(translated(&project(usual, "")).apps["db"]);
+    let app = spec::app::create(&document, &spec::validation::features::Features::default()).unwrap();
+    assert_eq!(
+        (app.instances, app.indexed, app.persistent_volumes().count(), app.mirror),
+        (3, true, 1, None)
+    );
+    assert_eq!(
+        (json!(app.constraints), app.primary_check.unwrap().port),
+        (json!([["hostname", "UNIQUE"]]), Some(8008))
+    );
+    assert!(in_cluster(&project(usual, ""), true, &["data"]).unwrap_err().to_string().contains("To move in"));
+    for (keys, other, expected) in [
+        (usual, "volumes: ['data:/data']", "web cannot mount"),
+        ("x-members: 3", "", "needs a named volume"),
+        ("x-members: [3]", "", "from 1 to 16"),
+        ("x-members: 3, scale: 2", "", "rules out other replicas"),
+        ("x-members: 3, volumes: ['/srv/db:/data']", "", "only in whole named volumes"),
+        ("x-members: 3, volumes: ['data:/data', '/cache']", "", "Mount a named volume"),
+        ("x-primary-check: /primary", "", "needs either"),
+        ("x-primary-check: {test: 'true', retries: 3}", "", "retries is unknown"),
+    ] {
+        let error = in_cluster(&project(keys, other), true, &[]).unwrap_err().to_string();
+        assert!(error.contains(expected), "{keys}: {error}");
+    }
+}

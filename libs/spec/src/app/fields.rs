@@ -194,6 +194,23 @@ const OTHER_FIELDS: &[Field] = &[
     ),
     Field("schedule.timezone", Text, "Such as `Europe/Berlin`; `UTC` without it."),
     Field(
+        "primaryCheck",
+        Object,
+        "Only the task that has last begun to pass it gets the app's traffic. Marathon does not have this field.",
+    ),
+    Field(
+        "primaryCheck.protocol",
+        Choice(&["HTTP", "HTTPS", "TCP", "COMMAND", "MESOS_HTTP", "MESOS_HTTPS", "MESOS_TCP"]),
+        "As for a health check; `COMMAND` if there is a command, and otherwise `HTTP`.",
+    ),
+    Field("primaryCheck.path", Text, "What HTTP asks for; a status from 200 to 399 passes."),
+    Field("primaryCheck.command.value", Text, "The command of `COMMAND`, which runs in the task."),
+    Field("primaryCheck.command.argv[]", Text, "In place of `value`: a program with its arguments."),
+    Field("primaryCheck.portIndex", Integer, "Which of the task's ports is asked; the first without it."),
+    Field("primaryCheck.port", Integer, "The port by its number, in place of `portIndex`."),
+    Field("primaryCheck.intervalSeconds", Integer, "Time between two checks; 1 without it."),
+    Field("primaryCheck.timeoutSeconds", Integer, "Time after which a check has failed; 5 without it."),
+    Field(
         "restart",
         Object,
         "What follows when a task exits by itself; without this field it is always started again. Marathon does not have this field.",

@@ -72,6 +72,7 @@ const APP_EXAMPLES: &[(&str, &str)] = &[
     ("acceptedResourceRoles", r#"["*"]"#),
     ("argv", r#"["/bin/check", "-q"]"#),
     ("backupExclude", r#"["cache"]"#),
+    ("primaryCheck", r#"{"path": "/primary"}"#),
     ("schedule", r#"{"cron": "30 4 * * *", "timezone": "Europe/Berlin"}"#),
     ("autoscale", r#"{"min": 2, "max": 10, "cpuPercent": 70}"#),
     ("constraints", r#"[["hostname", "UNIQUE"]]"#),

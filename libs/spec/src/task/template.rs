@@ -154,6 +154,11 @@ impl<'a> Template<'a> {
         !self.0.shared_volumes.is_empty() || self.0.plain_env || self.0.has_check_without_shell()
     }
 
+    /// Whether it has members or a primary, which agents before protocol 11 would ignore.
+    pub fn is_replicated(self) -> bool {
+        self.0.members || self.0.primary_check.is_some()
+    }
+
     /// Whether it has a field that agents before protocol 10 would ignore.
     pub fn has_fields_after_0_4(self) -> bool {
         self.0.has_fields_after_0_4()

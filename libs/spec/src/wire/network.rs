@@ -89,12 +89,15 @@ pub struct NetworkTable {
     /// The subnets of the machines that others do not test, because they are known to be silent or not set up.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub away: BTreeSet<Ipv4Net>,
-    /// The subnets and the addresses of lost machines.
+    /// The subnets and the addresses of machines that are lost or don't respond.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lost: BTreeSet<Ipv4Net>,
     /// The tasks in `lost` that are not given up yet. Port 0 stands for all.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub awaited: BTreeSet<SocketAddrV4>,
+    /// The tasks from which another one has taken over as the primary. Port 0 stands for all.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub deposed: BTreeSet<SocketAddrV4>,
     /// The published ports that a machine passes straight to its own containers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub direct_ports: Vec<DirectPort>,
@@ -127,6 +130,7 @@ impl NetworkTable {
             away: BTreeSet::new(),
             lost: BTreeSet::new(),
             awaited: BTreeSet::new(),
+            deposed: BTreeSet::new(),
             direct_ports: Vec::new(),
             has_domains: false,
         }
@@ -144,10 +148,16 @@ impl NetworkTable {
         !is_awaited && (self.lost.iter().any(|range| range.contains(ip)) || is_removed())
     }
 
-    /// Whether [`Self::has_given_up`] may hold for an address for which it did not in an earlier table.
+    /// Whether an address is that of a former primary.
+    pub fn has_deposed(&self, address: SocketAddrV4) -> bool {
+        [address, SocketAddrV4::new(*address.ip(), 0)].iter().any(|task| self.deposed.contains(task))
+    }
+
+    /// Whether [`Self::has_given_up`] or [`Self::has_deposed`] may hold for an address for which it did not in an earlier table.
     pub fn gives_up_more_than(&self, earlier: &Self) -> bool {
         !self.lost.is_subset(&earlier.lost)
             || !earlier.awaited.is_subset(&self.awaited)
+            || !self.deposed.is_subset(&earlier.deposed)
             || self.machines.len() < earlier.machines.len()
     }
 }

@@ -78,6 +78,7 @@ pub fn next_step(
     let mut steps = Vec::new();
     for volume in &volumes {
         steps.extend(match is_dead || agents.is_disk_dead(id) {
+            true if state.can_be_rebuilt(volume.first(), |task| is_away(&task.agent)) => None,
             true => without_source(state, volume, is_dead, terms)?,
             false => with_source(state, volume, agent, terms)?,
         });
@@ -140,6 +141,9 @@ fn with_source(
     if let Some(transfer) = &claim.copies.transfer {
         return Ok(Some(RemovalStep::Wait(format!("the {} of {name} is in progress", transfer.kind.name()))));
     }
+    if let Err(refusal) = state.check_budget(claim) {
+        return Err(format!("{name} has a member on {}. {refusal}", agent.info.hostname));
+    }
     let has_failed = agent.is_draining()
         && claim.copies.failed_at >= agent.scheduling_since
         && !claim.copies.is_failure_dismissed;
@@ -170,6 +174,14 @@ fn without_source(
     let is_stuck = |kind| kind == VolumeTransferKind::Failover && is_dead && volume.tasks().next().is_some();
     if let Some(transfer) = transfer.filter(|transfer| !is_stuck(transfer.kind)) {
         return Ok(Some(RemovalStep::Wait(format!("the {} of {name} is in progress", transfer.kind.name()))));
+    }
+    if !terms.wipes
+        && claim.task.app().and_then(|app| state.majority_of(app, |_| false)).is_some_and(|it| it.all > 1)
+    {
+        return Err(format!(
+            "{name} has no healthy majority from which its member on that machine could be rebuilt, and that may have the last \
+             writes. Repeat the command when the other members are healthy, or give up that data with --wipe"
+        ));
     }
     match (volume.best_replica(None).map(|best| best.role), Recovery::of(state, volume, is_dead)) {
         (Some(ReplicaRole::Mirror), _) => Ok(Some(RemovalStep::FailOver(claim.task.clone()))),

@@ -13,6 +13,7 @@ mod jobs;
 mod log;
 mod machines;
 mod masters;
+mod members;
 mod mirrors;
 mod missing_agents;
 mod problem;
@@ -104,6 +105,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(agents)
         .chain(machines::problems(view))
         .chain(deployments)
+        .chain(members::problems(view))
         .chain(apps)
         .chain(ingress::problems(view))
         .chain(visitors::problems(view))

@@ -149,6 +149,8 @@ pub enum ProblemCause {
     Forecast,
     /// The job that is to be told the ready ingresses does not exist.
     HookJob,
+    /// Tasks of an app serve, but it has no primary, or no majority of its members.
+    Replication,
 }
 
 impl ProblemCause {
@@ -205,6 +207,7 @@ impl ProblemCause {
             Self::MemoryShort => "tasks need more memory than the machine has",
             Self::Forecast => "app would not survive the loss of its machine",
             Self::HookJob => "the hook job does not exist",
+            Self::Replication => "app has no primary or no majority",
             Self::Failover => "volume has failed over",
             Self::Mirror => "mirror of a volume is behind or is needed",
             Self::CopySetAside => "copy of a volume waits for a decision",

@@ -159,6 +159,10 @@ pub enum Advice {
     Recover(Box<super::Recovery>),
     #[error("follow the restore of its data with `clusterctl backups`")]
     AwaitRestore,
+    #[error(
+        "the other members have its data. Start the machine again, or have the member rebuilt: `clusterctl machines replace {0} ssh://HOST`"
+    )]
+    RebuildMember(String),
     #[error("check {part} on {host}: the data of the task is on this machine")]
     LookAtMachine { part: &'static str, host: String },
     #[error(

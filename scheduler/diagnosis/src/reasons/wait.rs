@@ -373,6 +373,10 @@ pub enum StayReason {
         "persistent volumes are on this agent (`clusterctl volumes` lists them, and `volumes move` moves them)"
     )]
     Volumes,
+    #[error(
+        "only {0} serve, and their majority needs this one. It stops when the others are healthy, or with --force"
+    )]
+    NeededMember(state::Majority),
     #[error("the agent is lost; if its machine is off, `{0}` starts the task elsewhere")]
     AgentLost(SuggestedCommand),
     #[error("it belongs to a run, which may finish here")]

@@ -232,6 +232,10 @@ pub(super) fn for_saved_volume(state: &State, claim: &state::VolumeClaim) -> Opt
 /// Returns what a person has to do for the next task of an instance whose data is on a lost agent. `task` was the last one
 /// there.
 pub(super) fn for_lost_data(state: &State, agent: &AgentId, task: &TaskId) -> Advice {
+    let claims = state.claimed_by(std::slice::from_ref(task));
+    if claims.iter().any(|claim| state.can_be_rebuilt(claim, |_| false) && !state.awaits_backup(claim)) {
+        return Advice::RebuildMember(state.host_of(agent));
+    }
     let shared = state.tasks.get(task).and_then(|task| state.shared_claims(&task.app).next());
     let claim = shared.or_else(|| {
         state.backups.as_ref().and_then(|_| state.volumes.values().find(|claim| claim.task == *task))

@@ -26,7 +26,11 @@ pub fn stays_because(
     agents: &ObservedConditions,
     now: Timestamp,
 ) -> Option<StayReason> {
-    obstacle(state, task, reports)
+    let needed = state.majority_needing(task, |other| agents.silent_seconds(&other.agent).is_some());
+    needed
+        .filter(|_| task.is_migrating)
+        .map(StayReason::NeededMember)
+        .or_else(|| obstacle(state, task, reports))
         .or_else(|| awaits_silent_agent(state, task, reports, agents, now))
         .or_else(|| cannot_end_first(state, task, agents))
 }
@@ -219,7 +223,11 @@ fn moves_beside_canaries(state: &State, app: &AppId) -> bool {
 /// Returns when the drain of its agent ends a task that has not moved by then; `None` without a deadline.
 pub fn drain_ends_at(state: &State, task: &Task) -> Option<Timestamp> {
     let Scheduling::Draining { deadline } = state.agents.get(&task.agent)?.scheduling else { return None };
-    deadline.filter(|_| task.goal == Goal::Running && !task.is_unreachable())
+    deadline.filter(|_| {
+        task.goal == Goal::Running
+            && !task.is_unreachable()
+            && state.majority_needing(task, |_| false).is_none()
+    })
 }
 
 /// Returns what becomes of a task of an app whose agent is drained.

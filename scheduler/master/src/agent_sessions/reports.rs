@@ -19,8 +19,8 @@ const BYTES_MAX: usize = 128 * 1024;
 /// Maximum size of the last response to a readiness check. With the limits that the state has for texts and addresses, it
 /// keeps one report from filling an entry.
 const BODY_BYTES_MAX: usize = 8192;
-/// Maximum number of readiness checks of an app.
-const READINESS_CHECKS_MAX: usize = 1;
+/// Maximum number of readiness checks of an app, with its `primaryCheck`.
+const READINESS_CHECKS_MAX: usize = 2;
 /// Maximum size of one text in the conditions of a machine, which every placement may quote.
 const CONDITION_BYTES_MAX: usize = 512;
 
@@ -282,7 +282,7 @@ mod tests {
         largest.addresses = vec![[10, 0, 0, 1].into(); 1_000];
         let bounded = truncated(largest);
         assert!(postcard::experimental::serialized_size(&bounded).unwrap() < MAX_ENTRY_BYTES / 5 * 6);
-        assert_eq!((bounded.health.len(), bounded.readiness.len(), bounded.addresses.len()), (64, 1, 16));
+        assert_eq!((bounded.health.len(), bounded.readiness.len(), bounded.addresses.len()), (64, 2, 16));
         assert_eq!((bounded.health.capacity(), bounded.message.capacity()), (64, REPORT_TEXT_BYTES_MAX));
     }
 }

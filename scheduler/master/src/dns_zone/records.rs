@@ -98,16 +98,23 @@ pub fn update_zone(zone: &mut Zone, state: &State, applied: &AppliedEntry) -> bo
             Event::TaskChanged { task, .. }
             | Event::TaskKill { task, .. }
             | Event::TaskHealth { task, .. }
-            | Event::TaskPlaced { task } => update_task(zone, state, task),
+            | Event::TaskPlaced { task } => {
+                update_task(zone, state, task);
+                follow_primary(zone, state, task);
+            }
             Event::TaskEnded { .. } if mutants::is_enabled(Mutant::KeepNames) => {}
             Event::TaskEnded { task, .. } | Event::TaskExpunged { task } => {
                 zone.remove(&task.id);
                 set_instance(zone, task, None);
+                follow_primary(zone, state, task);
             }
             Event::AgentJoined { agent } | Event::NamesChanged { agent } => {
                 // An agent may also have registered with another address.
                 let tasks = agent.tasks.iter().filter_map(|task| state.tasks.get(task));
-                tasks.for_each(|task| update_task(zone, state, task));
+                for task in tasks {
+                    update_task(zone, state, task);
+                    follow_primary(zone, state, task);
+                }
                 agents_changed = true;
             }
             Event::AgentLost { .. } | Event::AgentForgotten { .. } => agents_changed = true,
@@ -122,6 +129,13 @@ pub fn update_zone(zone: &mut Zone, state: &State, applied: &AppliedEntry) -> bo
         zone.set_serial(serial(applied.index));
     }
     changed
+}
+
+/// A change of one task with a `primaryCheck` may make another one the primary, or end that.
+fn follow_primary(zone: &mut Zone, state: &State, changed: &Task) {
+    if changed.app.primary_check.is_some() {
+        state.tasks_of(&changed.app.id).for_each(|task| update_task(zone, state, task));
+    }
 }
 
 /// Sets the records of a task that runs or may run, and removes those of any other task.
@@ -186,8 +200,12 @@ fn serial(index: u64) -> u32 {
 /// unresponsive, shared names have the task only if they would be empty without it.
 fn zone_task(state: &State, task: &Task, readiness: EndpointReadiness) -> Option<ZoneTask> {
     let agent = state.agents.get(&task.agent)?;
-    let readiness =
-        if agent.names_withdrawn { readiness.max(EndpointReadiness::NotReady) } else { readiness };
+    let readiness = match state.is_primary(task) {
+        // Like a task that ends, a standby has only its own names.
+        Some(false) => EndpointReadiness::Terminating,
+        _ if agent.names_withdrawn => readiness.max(EndpointReadiness::NotReady),
+        _ => readiness,
+    };
     Some(ZoneTask {
         id: task.id.clone(),
         readiness,

@@ -44,8 +44,11 @@ pub(super) fn delay_kills(view: &AppView<'_>, actions: &mut AppActions) {
         return;
     }
     let has_delay = delay_millis(&entry.app, view.settings) > 0;
-    let has_clients =
-        |id: &TaskId| has_delay || view.state.tasks.get(id).is_some_and(|task| has_traffic(view, task));
+    // A standby has none, and a primary gets no successor before it stops.
+    let has_clients = |id: &TaskId| {
+        let task = view.state.tasks.get(id).filter(|task| task.app.primary_check.is_none());
+        task.is_some_and(|task| has_delay || has_traffic(view, task))
+    };
     // A request may name thousands.
     let named: HashSet<&TaskId> = view.deployment.iter().flat_map(|deployment| &*deployment.kill).collect();
     let is_delayed = |ending: &mut (TaskId, KillReason)| {

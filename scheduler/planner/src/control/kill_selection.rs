@@ -58,7 +58,12 @@ pub fn choose_victims(
     let is_first = |task: &Task| named.contains(&task.id) || task.goal == Goal::Restarting;
     let mut sorted = tasks.to_vec();
     sorted.sort_by_cached_key(|task| {
-        (!named.contains(&task.id), !is_first(task), kill_order(app, task, is_silent(task)))
+        (
+            !named.contains(&task.id),
+            !is_first(task),
+            state.is_primary(task) == Some(true),
+            kill_order(app, task, is_silent(task)),
+        )
     });
     let first_count = sorted.iter().take_while(|task| is_first(task)).count();
     let others = sorted.split_off(first_count);
@@ -87,12 +92,20 @@ fn kill_order(app: &App, task: &Task, is_silent: bool) -> (bool, u8, u64, Revers
 
 /// Returns the sort key of a task that a new one replaces. Tasks that do not count for `minimumHealthCapacity` end first: unhealthy
 /// ones, then new ones that are watched, also if they have to move. Then come those whose agents do not answer, which may still
-/// serve, and those that are not available. The `killSelection` is that of `app`.
+/// serve, and those that are not available. The primary is last. The `killSelection` is that of `app`.
 pub(super) fn replacement_order(view: &AppView<'_>, app: &App, task: &Task) -> impl Ord + use<> {
     let is_old = view.app.is_none_or(|current| task.is_outdated(current));
     let is_silent = view.is_silent(task);
     let counts = task.is_healthy() && (is_old || task.watched_since.is_none());
-    (counts, task.is_healthy() && !is_silent, task.is_available(), is_old, kill_order(app, task, is_silent))
+    let is_primary = view.state.is_primary(task) == Some(true);
+    (
+        counts,
+        task.is_healthy() && !is_silent,
+        is_primary,
+        task.is_available(),
+        is_old,
+        kill_order(app, task, is_silent),
+    )
 }
 
 /// Returns `count` of `tasks`, each the first one of the largest group at that time.

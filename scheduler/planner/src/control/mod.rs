@@ -32,6 +32,7 @@ mod kill_delay;
 pub mod kill_selection;
 mod leader_memory;
 mod lost_places;
+mod members;
 mod migrate;
 mod per_agent;
 mod place_tasks;
@@ -251,6 +252,7 @@ pub fn decide(view: &AppView<'_>) -> AppActions {
             }
         },
     }
+    members::keep_majority(view, &mut actions);
     successors::hold_kills(view, &mut actions);
     kill_delay::delay_kills(view, &mut actions);
     actions

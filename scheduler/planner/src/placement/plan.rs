@@ -302,6 +302,15 @@ impl<'a> Planner<'a> {
             }
             return;
         }
+        if demand.app.members {
+            // A member also has its machine while its task is missing or outdated.
+            let counts = counts.insert(AppTaskCounts::of(template));
+            for agent in
+                state.agents_with_claims(template.id()).into_iter().filter_map(|id| state.agents.get(id))
+            {
+                counts.add(template, &agent.info);
+            }
+        }
         let pre_pulled = self.options.pre_pulled;
         let pre_pulled =
             pre_pulled.iter().filter(|(id, _)| id == template.id()).flat_map(|(_, agents)| agents);

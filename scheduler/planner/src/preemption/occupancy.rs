@@ -44,6 +44,8 @@ pub(super) struct Tenant<'a> {
     pub(super) group: usize,
     /// For a service: the fewest healthy tasks that it should keep.
     pub(super) healthy_min: Option<u32>,
+    /// For members: how many healthy tasks must stay, so that a majority serves.
+    pub(super) needed: u32,
 }
 
 /// Tasks that leave together.
@@ -186,7 +188,25 @@ impl<'a> Occupancy<'a> {
             Owner::App(app) => Some(state.app(app).map_or(0, |entry| healthy_tasks_min(&entry.app))),
             Owner::Run(_) => None,
         };
-        self.tenants.push(Tenant { owner, priority: state.priority_of_owner(owner), group, healthy_min });
+        let needed = match owner {
+            Owner::App(app) => state.majority_of(app, |task| self.is_silent(task)).map_or(0, |majority| {
+                (state.tasks_of(app).filter(|task| task.is_healthy()).count() as u32)
+                    .saturating_sub(majority.spare())
+            }),
+            Owner::Run(_) => 0,
+        };
+        self.tenants.push(Tenant {
+            owner,
+            priority: state.priority_of_owner(owner),
+            group,
+            healthy_min,
+            needed,
+        });
+    }
+
+    fn is_silent(&self, task: &Task) -> bool {
+        let condition = self.site_of(&task.agent).and_then(|site| self.sites[site].condition);
+        condition.is_some_and(AgentCondition::is_silent_or_disconnected)
     }
 
     /// Adds a task to the latest occupant.

@@ -170,6 +170,9 @@ impl Terms for EvictionTerms<'_> {
         if tenant.priority > evictor.priority || tenant.priority == evictor.priority && !has_borrowed {
             return None;
         }
+        if occupant.is_healthy && tenant.needed > 0 && self.healthy[occupant.tenant] <= tenant.needed {
+            return None;
+        }
         let harm = match tenant.healthy_min {
             _ if occupant.has_volumes => Harm::Volumes,
             Some(least) if occupant.is_healthy && self.healthy[occupant.tenant] <= least => Harm::Health,

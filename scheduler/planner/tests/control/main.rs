@@ -7,6 +7,7 @@ mod convergence;
 mod gangs;
 mod indexed;
 mod machines;
+mod members;
 mod migrate;
 mod per_agent;
 mod pods;

@@ -75,9 +75,13 @@ pub(crate) async fn schedule(
 }
 
 /// With `deadline`, in seconds, tasks that the agent still has after that time are ended. With `moveVolumes`, its persistent volumes
-/// move as well. With `reboot`, the machine's record says what the drain is for.
+/// move as well. With `reboot`, the machine's record says what the drain is for. With `force`, members that would stay for their
+/// majority stop now.
 pub(crate) async fn drain(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let change = SchedulingChange::Drain { timeout_millis: drain_timeout(request)? };
+    if request.query.flag("force", false) {
+        stop_needed_members(api, AgentId::new(id), change).await?;
+    }
     let staying = match request.query.flag("moveVolumes", false) {
         true => volumes::move_all_from(api, &AgentId::new(id)).await?,
         false => Vec::new(),
@@ -91,6 +95,23 @@ pub(crate) async fn drain(api: &ApiContext, request: &ApiRequest, id: &str) -> A
         describe(api, agent.info.ip, MachineRecord { unfinished, ..MachineRecord::default() }).await?;
     }
     Ok(response::with_warnings(schedule(api, request, id, change).await?, &staying))
+}
+
+async fn stop_needed_members(api: &ApiContext, agent: AgentId, drain: SchedulingChange) -> ApiResult<()> {
+    let (state, conditions) = (api.cluster.state(), api.cluster.observed_conditions());
+    let is_silent = |task: &Task| conditions.silent_seconds(&task.agent).is_some();
+    let needed = state.tasks_on(&agent).filter(|task| state.majority_needing(task, is_silent).is_some());
+    let tasks = Vec::from_iter(needed.map(|task| task.id.clone()));
+    if !tasks.is_empty() {
+        // The drain keeps them from starting again.
+        changes::execute(api, Command::SetScheduling { agent, change: drain }).await?;
+        changes::execute(
+            api,
+            Command::KillTasks { tasks, wipe: false, reason: state::KillReason::Requested },
+        )
+        .await?;
+    }
+    Ok(())
 }
 
 /// Sets the given fields in the record of a machine.

@@ -57,6 +57,7 @@ const HELP: &[(&str, &str)] = &[
         "gantry_app_memory_kills_total",
         "Processes of an app that were killed because their task had used up its memory.",
     ),
+    ("gantry_app_primary", "Whether an app with `primaryCheck` has a primary."),
     (
         "gantry_app_release_stopped",
         "Whether a failure has stopped the deployment of an app, so that a person has to decide.",
@@ -65,6 +66,7 @@ const HELP: &[(&str, &str)] = &[
         "gantry_app_restarts_total",
         "How often instances of an app were started again since its configuration last changed.",
     ),
+    ("gantry_app_spare_members", "Members of an app that a drain or an update may stop now."),
     ("gantry_app_tasks_healthy", "Tasks of an app that run and pass their health checks, if it has any."),
     ("gantry_app_tasks_running", "Tasks of an app that run."),
     (

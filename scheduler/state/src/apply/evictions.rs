@@ -51,7 +51,10 @@ impl ApplyContext<'_> {
         let state = &*self.state;
         let mut victims =
             tasks.iter().filter_map(|id| state.tasks.get(id)).filter(|it| it.goal == Goal::Running);
-        if !state.waits_for_place(by) || !victims.all(|task| state.may_evict(by, cause, task)) {
+        if !state.waits_for_place(by)
+            || !victims.all(|task| state.may_evict(by, cause, task))
+            || state.within_budget(tasks) != tasks
+        {
             self.emit(Event::PlacementDropped { owner: by.clone(), reason: None });
             return Outcome::Done;
         }

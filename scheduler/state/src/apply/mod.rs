@@ -123,6 +123,13 @@ impl ApplyContext<'_> {
             Command::Deploy(deploy) => self.deploy(deploy.id, |_| Ok(deploy.into())),
             Command::CancelDeployment { id } => self.cancel_deployment(&id),
             Command::RevertDeployment { id, deployment } => self.revert_deployment(&id, deployment),
+            // Another member may have stopped since the control loop has decided.
+            Command::KillTasks { tasks, wipe, reason: reason @ crate::KillReason::Drained } => {
+                self.kill_tasks(&self.state.within_budget(&tasks), wipe, reason)
+            }
+            Command::Decommission { tasks, reason: reason @ crate::KillReason::Outdated } => {
+                Ok(self.decommission(&self.state.within_budget(&tasks), reason))
+            }
             Command::KillTasks { tasks, wipe, reason } => self.kill_tasks(&tasks, wipe, reason),
             Command::ResetDelay { app } => self.reset_delay_of(&app),
             Command::Place(placements) => Ok(self.place(&placements)),
@@ -140,7 +147,7 @@ impl ApplyContext<'_> {
             Command::EndWatch { tasks } => Ok(self.end_watch(&tasks)),
             Command::RetryDeployment { id } => self.retry_deployment(&id),
             Command::PromoteCanaries { app } => self.promote_canaries(&app),
-            Command::DelayKill { tasks } => Ok(self.delay_kill(&tasks)),
+            Command::DelayKill { tasks } => Ok(self.delay_kill(&self.state.within_budget(&tasks))),
             Command::SetScheduling { agent, change } => self.set_scheduling(&agent, change),
             Command::WithdrawNames { agents, withdrawn } => Ok(self.withdraw_names(&agents, withdrawn)),
             Command::Job(command) => self.apply_job_command(command),

@@ -99,8 +99,9 @@ impl ApplyContext<'_> {
         let key = (&placement.app, app.version);
         let requirements = shared.requirements.entry(key).or_insert_with(|| self.state.requirements_of(&app));
         let claim = claims.and_then(|claims| claims.idle_on(&agent.id));
-        // Empty volumes must not stand in for those that a transfer holds.
-        let is_held = || app.per_agent && self.state.agents_with_claims(&app.id).contains(&agent.id);
+        // Empty volumes must not stand in for those that a transfer holds, nor join those of another member.
+        let is_held =
+            || (app.per_agent || app.members) && self.state.agents_with_claims(&app.id).contains(&agent.id);
         if claim.is_none() && claims.is_some_and(|claims| claims.new_max == 0 || is_held()) {
             // All instances without a task wait for other agents.
             return Err(None);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base::ids::{AgentId, TaskId};
 use base::time::Timestamp;
+use spec::app::PrimaryCheck;
 use spec::task::fault::TaskFault;
 use spec::wire::{HealthReport, ReadinessReport, TaskReport, TaskState};
 
@@ -68,6 +69,7 @@ impl ApplyContext<'_> {
             update_reported_task(Arc::make_mut(task), report, now, level, stable_passes);
             let after = task.clone();
             self.state.count_change(&before, &after);
+            let after = self.follow_primary_check(&after, report).unwrap_or(after);
             if let Some(image) = image {
                 self.record_image(&after, image);
             }
@@ -76,6 +78,15 @@ impl ApplyContext<'_> {
             self.record_crashes(&before, &after);
             self.end_completed(&after);
         }
+    }
+
+    /// Returns the task with its new term, if it has a `primaryCheck`.
+    fn follow_primary_check(&mut self, task: &Task, report: &TaskReport) -> Option<Arc<Task>> {
+        task.app.primary_check.as_ref()?;
+        let passes =
+            report.readiness.iter().any(|result| result.name == PrimaryCheck::RESULT && result.ready);
+        let rare = task.rare.clone().with_primary_term(self.state.primary_term_after(task, passes));
+        Some(self.state.update_task(&task.id, |task| task.rare = rare)?.1)
     }
 
     /// Handles a report on a task that does not exist or belongs to another agent. Its end is only an event

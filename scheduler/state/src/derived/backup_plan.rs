@@ -218,6 +218,14 @@ impl State {
         commands.push(Command::Expunge { tasks: self.tasks.keys().cloned().collect() });
         commands.push(Command::Backup(BackupCommand::SetRecovery(Box::new(recovery))));
         self.apply(self.index + 1, CommandEntry { at: self.now, seed: self.index, commands });
+        // Members without a backup, such as those of a lock service, begin anew.
+        let unsaved = self
+            .volumes
+            .values()
+            .filter(|claim| self.is_of_member(claim) && self.is_excluded_from_backups(claim));
+        for key in Vec::from_iter(unsaved.map(|claim| claim.key())) {
+            self.remove_claim(&key);
+        }
         self.end_saved_round();
     }
 

@@ -80,11 +80,16 @@ impl State {
         // Of two apps with the same name, the one that is nearer to the top-level group has it.
         apps.sort_by_key(|app| app.id.as_str().matches('/').count());
         for app in &apps {
-            table.apps.extend(self.app_address(network, app));
+            if let Some(common) = self.app_address(network, app) {
+                let members = self.member_addresses(network, app, &common);
+                table.apps.extend([common].into_iter().chain(members));
+            }
             table.direct_ports.extend(self.direct_ports(app));
             self.add_service_backends(network, app, &mut services);
         }
         table.services = services.into_values().collect();
+        let deposed = tasks.iter().filter(|task| self.is_deposed(task));
+        table.deposed = deposed.flat_map(|task| self.endpoints_of(network, task)).collect();
         table.containers = self.network_containers(network, &apps, tasks);
         Some(table)
     }
@@ -113,11 +118,10 @@ impl State {
     }
 
     fn add_absent_machines(&self, network: &ClusterNetwork, table: &mut NetworkTable) {
-        let present = self.agents.values().filter(|agent| agent.presence == Presence::NotLost);
+        let is_absent = |agent: &Agent| agent.names_withdrawn || agent.presence == Presence::Lost;
+        let present = self.agents.values().filter(|agent| !is_absent(agent));
         let present: BTreeSet<_> = present.map(|agent| agent.info.ip).collect();
-        for agent in
-            self.agents.values().filter(|agent| agent.names_withdrawn || agent.presence == Presence::Lost)
-        {
+        for agent in self.agents.values().filter(|agent| is_absent(agent)) {
             let subnet = network.members.get(&agent.id).map(|member| member.subnet);
             table.away.extend(subnet);
             // A machine may have several agents, or a new one.
@@ -126,18 +130,22 @@ impl State {
             }
             let host = ipv4(agent.info.ip);
             table.lost.extend(subnet.into_iter().chain(host.map(Into::into)));
-            for task in self.tasks_on(&agent.id).filter(|task| self.keeps_connections(task)) {
-                // Tasks on the host network call from the machine's address.
-                let own = network.address_of(task).into_iter().chain(subnet.map(machine_address));
-                table.awaited.extend(own.map(|ip| SocketAddrV4::new(ip, 0)));
-                table
-                    .awaited
-                    .extend(task.host_ports.iter().filter_map(|port| Some(SocketAddrV4::new(host?, *port))));
-            }
+            let kept = Vec::from_iter(self.tasks_on(&agent.id).filter(|task| self.keeps_connections(task)));
+            table.awaited.extend(kept.iter().flat_map(|task| self.endpoints_of(network, task)));
+            // The ingress, and tasks on the host network, call from the machine's address.
+            let caller = subnet.filter(|_| agent.names_withdrawn || !kept.is_empty());
+            table.awaited.extend(caller.map(|subnet| SocketAddrV4::new(machine_address(subnet), 0)));
         }
     }
 
-    /// Whether a task of a lost agent keeps its connections. It may run on without its agent, so it does until another one serves.
+    /// Returns where others reach a task. Port 0 stands for all.
+    fn endpoints_of(&self, network: &ClusterNetwork, task: &Task) -> Vec<SocketAddrV4> {
+        let host = self.agents.get(&task.agent).and_then(|agent| ipv4(agent.info.ip));
+        let on_host = task.host_ports.iter().filter_map(|port| Some(SocketAddrV4::new(host?, *port)));
+        on_host.chain(network.address_of(task).map(|ip| SocketAddrV4::new(ip, 0))).collect()
+    }
+
+    /// Whether a task of an absent agent keeps its connections. It may run on without its agent, so it does until another one serves.
     fn keeps_connections(&self, task: &Task) -> bool {
         let is_backend = || self.serving_tasks(&task.app.id).iter().any(|serving| serving.id == task.id);
         task.goal == Goal::Running && (task.condition != Condition::UnreachableInactive || is_backend())
@@ -189,7 +197,11 @@ impl State {
         let address = network.address_for(&app.id, &AddressName::App(app.id.clone()))?;
         let mut tasks = self.serving_tasks(&app.id);
         if tasks.is_empty() {
-            let runs = |task: &&Task| task.goal == Goal::Running && task.condition == Condition::Running;
+            let runs = |task: &&Task| {
+                task.goal == Goal::Running
+                    && task.condition == Condition::Running
+                    && task.app.primary_check.is_none()
+            };
             tasks = self.tasks_of(&app.id).map(|task| &**task).filter(runs).collect();
         }
         let backends = tasks.into_iter().filter_map(|task| network.address_of(task)).collect();
@@ -199,7 +211,7 @@ impl State {
             names: app.short_names(),
             segments: app.segments(),
             reachable_from: self.reachable_from(app),
-            replicas: app.replica_name().map(|name| Replicas {
+            replicas: app.replica_name().filter(|_| !app.members).map(|name| Replicas {
                 name,
                 count: app.instances as usize,
                 addresses: AddressName::of_replicas(app)
@@ -208,6 +220,27 @@ impl State {
             }),
             backends,
         })
+    }
+
+    /// Gives each member an address that leads to it whatever its health, under the `common` names with its number.
+    fn member_addresses(&self, network: &ClusterNetwork, app: &App, common: &AppAddress) -> Vec<AppAddress> {
+        let addresses = AddressName::of_replicas(app).take_while(|_| app.members);
+        let member = |(address, index): (Ipv4Addr, u32)| {
+            let own = self.tasks_of(&app.id).filter(|task| {
+                // The address of a container that has exited may be another's by now.
+                task.condition >= Condition::Running
+                    && task.identity.as_ref().is_some_and(|it| it.index == index)
+            });
+            let names = common.names.iter().cloned().chain(app.replica_name());
+            AppAddress {
+                address,
+                names: names.map(|name| format!("{name}-{}", index + 1)).collect(),
+                segments: common.segments.keys().map(|segment| (segment.clone(), Vec::new())).collect(),
+                backends: own.filter_map(|task| network.address_of(task)).collect(),
+                ..common.clone()
+            }
+        };
+        addresses.map_while(|name| network.address_for(&app.id, &name)).zip(0..).map(member).collect()
     }
 
     fn add_service_backends(

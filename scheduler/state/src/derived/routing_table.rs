@@ -148,18 +148,16 @@ impl State {
     }
 
     /// Returns the tasks of an app that get traffic: those that serve. As in DNS, tasks on unresponsive or lost agents count only if
-    /// there are no others, since an agent may only be cut off from the masters. So do those that `keepUnhealthy` keeps.
+    /// there are no others, since an agent may only be cut off from the masters. So do those that `keepUnhealthy` keeps. Of tasks
+    /// with a `primaryCheck`, only the primary gets traffic, whatever its health.
     pub(super) fn serving_tasks(&self, app: &AppId) -> Vec<&Task> {
-        let tasks = self
-            .tasks_of(app)
-            .filter(|task| task.is_serving() || may_still_serve(task) || is_kept_unhealthy(task));
+        let tasks = self.tasks_of(app).filter(|task| {
+            self.is_primary(task)
+                .unwrap_or_else(|| task.is_serving() || may_still_serve(task) || is_kept_unhealthy(task))
+        });
         let (ready, doubtful): (Vec<&Task>, _) =
-            tasks.map(|task| &**task).partition(|task| self.is_sure(task));
+            tasks.map(|task| &**task).partition(|task| task.is_serving() && self.is_heard(task));
         if ready.is_empty() { doubtful } else { ready }
-    }
-
-    fn is_sure(&self, task: &Task) -> bool {
-        task.is_serving() && self.agents.get(&task.agent).is_some_and(|agent| !agent.names_withdrawn)
     }
 
     /// Returns the tasks that get the traffic of a route.
@@ -212,9 +210,12 @@ impl State {
         RoutingTable { pages: pages.collect(), ..RoutingTable::default() }
     }
 
-    /// Returns the value of [`HttpRoute::alive`]: the tasks that have started, on agents that are not lost.
+    /// Returns the value of [`HttpRoute::alive`]: the tasks that have started, on agents that are not lost, but no former primary.
     fn alive(&self, app: &AppId, route: &AppRoute, backends: &[RouteBackend<'_>]) -> Option<Vec<SocketAddr>> {
-        let tasks = || self.tasks_of(app).filter(|task| task.started_at.is_some() && !task.is_unreachable());
+        let tasks = || {
+            self.tasks_of(app)
+                .filter(|task| task.started_at.is_some() && !task.is_unreachable() && !self.is_deposed(task))
+        };
         let are_backends = tasks().map(|task| &task.id).eq(backends.iter().map(|backend| &backend.task.id));
         (!are_backends).then(|| tasks().filter_map(|task| self.address_of(task, route)).collect())
     }

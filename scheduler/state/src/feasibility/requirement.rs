@@ -85,6 +85,7 @@ impl Requirement {
             || template.has_recent_fields())
         .then_some(CONTAINERS_SINCE);
         let protocol = template.has_fields_after_0_4().then_some(POD_SIDECARS_SINCE).or(protocol);
+        let protocol = template.is_replicated().then_some(MEMBERS_SINCE).or(protocol);
         let protocol =
             protocol.or(template.is_indexed().then_some(ROLES_SINCE)).map(RequirementKind::Protocol);
         let kinds = std::iter::once(role).chain(template.runtimes().map(RequirementKind::Runtime));
@@ -250,6 +251,9 @@ impl Requirement {
                     "agents run pods, sidecars, init containers, best-effort runs, frameworks, and tasks with files, pushed images, shared volumes, plainEnv or checks with argv since version 0.4, this one has {version}: upgrade it"
                 )
             }
+            RequirementKind::Protocol(MEMBERS_SINCE) => {
+                "members and primaryCheck need an agent of 0.6 or later".to_owned()
+            }
             RequirementKind::Protocol(POD_SIDECARS_SINCE) => {
                 format!(
                     "agents run Compose services, restartInPlace and sidecars in pods since version 0.5, this one has {}: upgrade it",
@@ -302,6 +306,8 @@ pub(super) const CONTAINERS_SINCE: u16 = 9;
 pub(crate) const VOLUME_TRANSFERS_SINCE: u16 = 9;
 /// The first version of the protocol in which a pod may have sidecars.
 const POD_SIDECARS_SINCE: u16 = 10;
+/// The first version whose agents run a `primaryCheck`, and tell members their names.
+const MEMBERS_SINCE: u16 = 11;
 
 /// Whether GROUP_BY with a number admits one more task, as in Marathon 1.11: each group gets `instances /
 /// groups` tasks, and the first ones get one of the remainder each.

@@ -100,7 +100,8 @@ const REPLICA_ADDRESSES_MAX: u32 = 16;
 impl AddressName {
     /// Returns the names that the replicas of an app can have addresses for.
     pub(crate) fn of_replicas(app: &App) -> impl Iterator<Item = Self> + use<'_> {
-        let count = app.replica_name().map_or(0, |_| REPLICA_ADDRESSES_MAX);
+        let is_named = app.members && app.cluster_network().is_some() || app.replica_name().is_some();
+        let count = if is_named { REPLICA_ADDRESSES_MAX } else { 0 };
         (1..=count).map(|number| Self::Service(format!("{}/{number}", app.id)))
     }
 
@@ -162,10 +163,10 @@ impl State {
         self.apps.keys().filter_map(|id| self.app(id)).map(|entry| &*entry.app)
     }
 
-    /// Whether an app or a job asks for the cluster network or for a service address.
+    /// Whether an app or a job asks for the cluster network, for a service address, or for the resets that follow a new primary.
     pub fn needs_network(&self) -> bool {
         let is_of_run = |task: &&std::sync::Arc<super::Task>| task.id.run().is_some();
-        self.definitions().any(|app| AddressName::of(app).next().is_some())
+        self.definitions().any(|app| AddressName::of(app).next().is_some() || app.primary_check.is_some())
             || self.tasks.values().filter(is_of_run).any(|task| task.app.cluster_network().is_some())
     }
 
@@ -212,7 +213,8 @@ impl State {
         for app in self.definitions() {
             // Clients may still use the addresses of a larger scale.
             let replicas = AddressName::of_replicas(app).zip(0..).take_while(|(name, index)| {
-                (app.instances > 1 && *index < app.instances) || network.addresses.contains_key(name)
+                ((app.instances > 1 || app.members) && *index < app.instances)
+                    || network.addresses.contains_key(name)
             });
             for name in AddressName::of(app).chain(replicas.map(|(name, _)| name)) {
                 if network.address_for(&app.id, &name).is_some() {

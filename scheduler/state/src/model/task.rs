@@ -17,6 +17,7 @@ use spec::task::template::{ContainerRole, Template};
 use spec::task::volumes::VolumeKey;
 use spec::wire::{ContainerReport, HealthReport, ReadinessReport, RestartStage, TaskRestarts, TaskState};
 
+use super::primary::PrimaryTerm;
 use super::{EvictionCause, MostlyEmpty};
 
 /// Maximum size of a text in the report of a task. Longer ones are truncated, since they are kept in the state and sent to
@@ -115,6 +116,7 @@ struct RareValues {
     restarts: Option<TaskRestarts>,
     /// What `staged_at` was before the cluster's time was set back.
     original_staged_at: Option<Timestamp>,
+    primary_term: Option<PrimaryTerm>,
 }
 
 impl RareFields {
@@ -127,6 +129,17 @@ impl RareFields {
     /// Returns what [`Task::staged_at`] was before the cluster's time was set back; `None` if that has not changed it.
     pub(crate) fn original_staged_at(&self) -> Option<Timestamp> {
         self.0.as_ref()?.original_staged_at
+    }
+
+    pub(crate) fn primary_term(&self) -> Option<PrimaryTerm> {
+        self.0.as_ref()?.primary_term
+    }
+
+    pub(crate) fn with_primary_term(mut self, term: Option<PrimaryTerm>) -> Self {
+        if term.is_some() {
+            Arc::make_mut(self.0.get_or_insert_default()).primary_term = term;
+        }
+        self
     }
 
     /// Adds the restarts in place, if there were any.

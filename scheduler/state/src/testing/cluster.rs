@@ -228,6 +228,29 @@ pub fn resident(fields: Value) -> App {
     app("/db", all)
 }
 
+/// Returns the app `/db`, with three members and a primary. `fields` replace those of the same name.
+pub fn members(fields: Value) -> App {
+    let mut document = json!({"id": "/db", "cmd": "db", "cpus": 0.1, "mem": 32, "instances": 3, "members": true,
+        "primaryCheck": {"path": "/primary"}, "portDefinitions": [{"port": 0, "labels": {"VIP_0": "/members:1"}}],
+        "container": {"type": "MESOS", "volumes": [{"containerPath": "data", "mode": "RW", "persistent": {"size": 10}}]}});
+    fields.as_object().into_iter().flatten().for_each(|(key, value)| document[key] = value.clone());
+    spec::app::create(&document, &spec::validation::features::Features::default()).expect("it is valid")
+}
+
+/// Returns the report of a running task with this result of its `primaryCheck`.
+pub fn primary_report(task: &Task, passes: bool) -> TaskReport {
+    let name = spec::app::PrimaryCheck::RESULT.to_owned();
+    let readiness = Vec::from_iter(passes.then_some(spec::wire::ReadinessReport {
+        name,
+        ready: true,
+        last_response: None,
+    }));
+    TaskReport {
+        readiness,
+        ..TaskReport::new(task.id.clone(), task.seq + 1, TaskState::Running, task.staged_at)
+    }
+}
+
 /// Returns the app `/shop/web`, which mounts the shared volume `/shop/cache` and may exclude it from backups.
 pub fn with_cache(is_excluded: bool) -> App {
     let document = json!({"id": "/shop/web", "container": {"docker": {"image": "shop"}},

@@ -76,6 +76,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         super::backups::use_shrinking_and_exclusion(&mut test);
         super::mirrors::use_lasting_protection(&mut test);
         super::machines::use_machines(&mut test);
+        super::members::use_members(&mut test);
     }
     test
 }

@@ -23,6 +23,7 @@ mod jobs;
 mod kills;
 mod levels;
 mod machines;
+mod members;
 mod mirrors;
 mod network;
 mod per_agent;

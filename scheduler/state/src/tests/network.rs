@@ -114,3 +114,20 @@ fn the_addresses_of_replicas_last_as_long_as_their_app() {
     assign(&mut test);
     assert!(test.state.network.as_ref().unwrap().addresses.is_empty());
 }
+
+#[test]
+fn a_task_on_a_silent_machine_is_given_up_as_soon_as_it_is_replaced() {
+    let mut test = TestState::new(1);
+    use_network(&mut test);
+    let task = test.start_task("/vip/db", 0, 31_000);
+    let address = format!("{}:31000", info(0).ip).parse().unwrap();
+    test.run(Command::WithdrawNames { agents: vec![test.agent(0)], withdrawn: true });
+    let silent = test.state.network_table().unwrap();
+    test.run(Command::Decommission { tasks: vec![task], reason: KillReason::Outdated });
+    let replaced = test.state.network_table().unwrap();
+    assert!(
+        !silent.has_given_up(address)
+            && replaced.has_given_up(address)
+            && replaced.gives_up_more_than(&silent)
+    );
+}

@@ -623,6 +623,9 @@ fn task_row(context: &PageContext<'_>, entry: &AppEntry, task: &Task, used: Opti
     let reason = task_reason(context.state, task).filter(|reason| !matches!(reason, WaitReason::Outdated(_)));
     let state = html! {
         (task_badge(task)) (silence(context, task))
+        @if let Some(is_primary) = context.state.is_primary(task) {
+            " " @if is_primary { strong { "primary" } } @else { span.quiet { "standby" } }
+        }
         @if let Some(reason) = reason { p { (sentence(&reason)) } }
         @if let Some(reason) = stays_because(context.state, task, reports, conditions, context.now) {
             p { "Not moved: " (sentence(&reason)) }

@@ -87,11 +87,15 @@ impl<'s> Workload<'s> {
                 a href=(app_url(&self.apps[0].entry.app.id)) { (self.path.strip_prefix(prefix).unwrap_or(self.path)) }
             }
         };
+        let app = &self.apps[0].entry.app;
         let state = html! {
             (summary.badge())
             @if let Some(next) = self.apps[0].entry.next_run_of(&self.apps[0].entry.app).filter(|_| !self.is_project) {
                 " " span.quiet { "next run " (crate::parts::elements::until(next, context.now)) }
             } @else if summary.health <= AppHealth::Running { " " span.quiet { (summary.readiness()) } }
+            @if !self.is_project && app.primary_check.is_some() && let Some(task) = context.state.primary_of(&app.id) {
+                p.quiet.note { "primary on " (context.state.host_of(&task.agent)) }
+            }
         };
         let cells = vec![name, state, self.url(routes), self.traffic(context), self.release(context)];
         TableRow { key: self.path.to_owned(), cells }

@@ -2,6 +2,7 @@
 
 use api::{AgentDetails, AgentTask, ConditionInfo, DeviceInfo, PortRange, ResourceAmounts, RuntimesInfo};
 use base::time::Timestamp;
+use diagnosis::reasons::StayReason;
 use diagnosis::waits::{ends_late_because, stays_because};
 use spec::app::devices::Device;
 use spec::primitives::resources::Resources;
@@ -112,11 +113,13 @@ pub fn agent_tasks(
     let known = agent.tasks.iter().filter_map(|id| state.tasks.get(id));
     let (reports, conditions) = (&measured.queue_reports, &measured.conditions);
     known
-        .map(|task| AgentTask {
+        .map(|task| (task, stays_because(state, task, reports, conditions, now)))
+        .map(|(task, stay)| AgentTask {
             id: task.id.to_string(),
             app_id: task.app.id.to_string(),
             state: mesos_state(task.condition).into(),
-            stays_because: stays_because(state, task, reports, conditions, now)
+            keeps_majority: matches!(stay, Some(StayReason::NeededMember(_))),
+            stays_because: stay
                 .map(|reason| reason.to_string())
                 .or_else(|| ends_late_because(state, task, conditions).map(|reason| reason.to_string())),
             reserved: amounts(&task.app.resources()),

@@ -154,6 +154,7 @@ fn task_statuses<'s>(
             ports: task.host_ports.to_vec(),
             agent_id: task.agent.to_string(),
             agent_silent_seconds: silent_seconds,
+            primary: state.is_primary(task),
             // What a silent agent has last reported says nothing of now.
             healthy: if answers { task.health_verdict() } else { None },
             restarts: task

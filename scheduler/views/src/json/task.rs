@@ -45,6 +45,7 @@ pub fn task_info(
         index: fields.extension(|| Some(task.identity.as_ref()?.index)).flatten(),
         outdated: fields.extension(is_outdated),
         ports: if active { task.host_ports.to_vec() } else { Vec::new() },
+        primary: fields.extension(|| state.is_primary(task)).flatten(),
         reason: fields.extension(reason).flatten(),
         region: attribute("region"),
         restarts: fields.extension(|| task.restarts()).flatten().map(|restarts| api::RestartInfo {

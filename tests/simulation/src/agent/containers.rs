@@ -342,6 +342,11 @@ impl AgentMachine {
         }
         let again = AgentProcessEvent::Probe { task: task.clone(), key: key.clone(), checks };
         bus.after(2_000, process.event(again));
+        if *key == CheckKey::Primary && bus.chance(500) {
+            // So none, one or several tasks pass at a time.
+            let result = ProbeResult::Failed("standby".to_owned(), None);
+            return self.update_core(bus, |core| core.probed(task, key, &result, now));
+        }
         let is_unhealthy = bus.chance(self.container_faults.unhealthy);
         if is_unhealthy && let Some(container) = self.containers.get_mut(task) {
             // The process that answers checks was killed for memory, and the task goes on.

@@ -48,6 +48,9 @@ impl Checks {
             |entry: &AppEntry| after.tasks_of(&entry.app.id).all(|task| task.app.cluster_network().is_none());
         for entry in after.apps.values().filter(|entry| is_on_host(entry)) {
             let (found, expected) = (shared_targets(zone, entry), ready_targets(after, entry));
+            self.require(entry.app.primary_check.is_none() || found.len() <= 1, now, "I74", || {
+                format!("{} has the primaries {found:?} on m{master}", entry.app.id)
+            });
             self.require(found == expected, now, "I12", || {
                 format!("{} has {found:?} on m{master} and not {expected:?}", entry.app.id)
             });
@@ -76,7 +79,7 @@ fn shared_targets(zone: &Zone, entry: &AppEntry) -> BTreeSet<String> {
 /// Returns the ports of the ready tasks of an app whose agents are not silent; if no task is ready, the ports of all that run or
 /// may run on lost agents.
 fn ready_targets(state: &State, entry: &AppEntry) -> BTreeSet<String> {
-    let tasks = state.tasks_of(&entry.app.id);
+    let tasks = state.tasks_of(&entry.app.id).filter(|task| state.is_primary(task) != Some(false));
     let running = tasks.filter(|task| is_up(task) && task.condition != Condition::Killing);
     let is_silent = |task: &Task| state.agents.get(&task.agent).is_some_and(|agent| agent.names_withdrawn);
     let is_ready =

@@ -17,6 +17,7 @@ use super::{Checked, Workload, World};
 /// Every agent follows both tables meanwhile, which takes long to check.
 const STEPS: usize = 80;
 pub(super) const APPS: [&str; 4] = ["/a/web", "/a/old/web", "/a/db", "/b/web"];
+pub(super) const WITH_PRIMARY: &str = "/a/db";
 const HOSTS: [&str; 2] = ["one.test", "two.test"];
 
 #[derive(Default)]
@@ -106,6 +107,9 @@ fn deploy(world: &mut World<'_>, app: &str) -> Command {
         }
         1 => document["routes"] = json!([{"tcpPort": rng.u16(7000..7009), "publish": "all"}]),
         _ => document["labels"] = json!({"HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": host}),
+    }
+    if document["id"] == WITH_PRIMARY {
+        document["primaryCheck"] = json!({"command": {"value": "is-primary"}});
     }
     let app = spec::app::create(&document, &Features::default()).expect("a valid definition");
     Command::Deploy(world.change(vec![app]))

@@ -2,6 +2,7 @@
 //! I61: an ingress that is up to date closes exactly the routes of the apps that are under maintenance.
 //! I62: no ingress gives the host of the API to an app, or serves an app that was deployed behind a Traefik.
 //! I52: the sum of the updates that an agent has got is the table that is derived from the whole state.
+//! I74: no route, address or name of an app with `primaryCheck` leads to more than one task. `checks` has the names.
 //!
 //! The leader's feed and the agents' replicas are the product's. Sessions are slow, break, or are those of agents of 0.4.
 
@@ -60,7 +61,10 @@ impl TableLeader {
         for session in self.sessions.values_mut().filter(|_| world.rng.u8(..4) == 0) {
             let expected = session.expected.clone();
             let received = session.receive(scope);
-            expected.map_or(Ok(()), |state| check_maintenance(&session.routes, &state))?;
+            if let Some(state) = expected {
+                check_maintenance(&session.routes, &state)?;
+                session.check_primary(&state)?;
+            }
             received.map_err(|text| ("I52", text))?;
             check_hosts(&session.routes)?;
         }
@@ -192,6 +196,21 @@ fn check_maintenance(table: &RoutingTable, state: &State) -> Checked {
 }
 
 impl TableSession {
+    fn check_primary(&self, state: &State) -> Checked {
+        let app = sites::WITH_PRIMARY;
+        let routes = self.routes.routes.iter().filter(|it| it.app == app).map(|it| it.backends.len());
+        let ports = self.routes.ports.iter().filter(|it| it.app == app).map(|it| it.backends.len());
+        // Several apps may share a service address. I52 shows that agents have the sum of their parts.
+        let part = state.network_table_of(&state::testing::cluster::id(app).into());
+        let addresses = part.iter().flat_map(|part| {
+            let of_services = part.services.iter().flat_map(|it| it.tcp.values().chain(it.udp.values()));
+            part.apps.iter().map(|it| it.backends.len()).chain(of_services.map(Vec::len))
+        });
+        require(routes.chain(ports).chain(addresses).all(|count| count <= 1), "I74", || {
+            format!("a table has several primaries of {app}")
+        })
+    }
+
     fn receive(&mut self, scope: RoutingScope) -> Result<(), String> {
         while let Some(message) = self.subscriber.next_message() {
             self.read(&message).map_err(|error| format!("an update is unreadable: {error}"))?;
@@ -211,9 +230,11 @@ impl TableSession {
         // Simulated masters have one address.
         own.routes.iter_mut().for_each(|route| route.backends.dedup());
         table.routes.splice(..0, own.routes);
-        table.front = own.front;
+        (table.front, table.withdrawn) = (own.front, own.withdrawn);
+        table.withdrawn.sort();
+        table.withdrawn.dedup();
         if report.is_on_demand {
-            table.front = Default::default();
+            (table.front, table.withdrawn) = Default::default();
             table.routes.clear();
             table.pages.clear();
             table.ports.retain(|port| port.is_published);

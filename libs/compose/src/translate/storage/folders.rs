@@ -265,5 +265,8 @@ impl StoragePlan<'_> {
 fn needs_several_machines(draft: &AppDraft<'_>) -> bool {
     let is_spread =
         |[_, operator, most]: &[String; 3]| operator == "MAX_PER" && most.parse().ok() < draft.app.instances;
-    draft.is_global() || draft.app.autoscale.is_some() || draft.app.constraints.iter().any(is_spread)
+    draft.is_global()
+        || draft.app.members
+        || draft.app.autoscale.is_some()
+        || draft.app.constraints.iter().any(is_spread)
 }

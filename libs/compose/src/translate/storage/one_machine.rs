@@ -10,7 +10,9 @@ use crate::translate::draft::AppDraft;
 /// directory for sockets.
 pub(super) fn read(mounts: &[ServiceMount<'_>], drafts: &mut [AppDraft<'_>]) {
     let can_join = |draft: &AppDraft<'_>| {
-        !draft.is_global() && draft.app.constraints.iter().all(|constraint| constraint[1] != "MAX_PER")
+        !draft.is_global()
+            && !draft.app.members
+            && draft.app.constraints.iter().all(|constraint| constraint[1] != "MAX_PER")
     };
     let paths =
         mounts.iter().filter(|mount| can_join(&drafts[mount.user])).filter_map(|mount| match &mount.source {

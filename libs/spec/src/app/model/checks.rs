@@ -28,6 +28,52 @@ pub struct HealthCheck {
     pub timeout_seconds: u32,
 }
 
+/// Finds the one task of an app that gets its traffic. The fields are those of a [`HealthCheck`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PrimaryCheck {
+    pub protocol: HealthProtocol,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub command: Option<CheckCommand>,
+    pub interval_seconds: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub path: Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub port: Option<u16>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub port_index: Option<u32>,
+    pub timeout_seconds: u32,
+}
+
+impl PrimaryCheck {
+    /// The name under which its result is among those of a task's readiness checks.
+    pub const RESULT: &str = "gantry:primary";
+    /// The default interval, which adds to each failover.
+    pub const INTERVAL_SECONDS: u32 = 1;
+    /// The default timeout. One failure counts, so it leaves room for a busy machine.
+    pub const TIMEOUT_SECONDS: u32 = 5;
+
+    /// Returns a health check that probes the same.
+    pub fn as_health_check(&self) -> HealthCheck {
+        HealthCheck {
+            protocol: self.protocol,
+            command: self.command.clone(),
+            delay_seconds: 0,
+            grace_period_seconds: 0,
+            ignore_http1xx: None,
+            interval_seconds: self.interval_seconds,
+            ip_protocol: IpProtocol::V4,
+            max_consecutive_failures: 0,
+            path: self.path.clone(),
+            port: self.port,
+            port_index: self
+                .port_index
+                .or((self.port.is_none() && self.protocol != HealthProtocol::Command).then_some(0)),
+            timeout_seconds: self.timeout_seconds,
+        }
+    }
+}
+
 /// Longest time until the first of Marathon's own checks, whatever the interval.
 const FIRST_CHECK_SECONDS_MAX: u32 = 5;
 

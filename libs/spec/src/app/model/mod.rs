@@ -349,6 +349,7 @@ impl App {
         self.names_port_variables()
             || self.health_checks.iter().any(|check| check.port_index.is_some())
             || !self.readiness_checks.is_empty()
+            || self.primary_check.iter().any(|check| check.as_health_check().port_index.is_some())
             || self.check.is_some()
     }
 

@@ -18,6 +18,7 @@ pub(in crate::app) fn complete(raw: &mut RawApp, features: &Features, roles: &Ap
         health_checks(raw);
         readiness_codes(raw);
     }
+    members(raw);
     strategies(raw);
     raw.role.get_or_insert_with(|| roles.default.clone());
 }
@@ -93,6 +94,19 @@ fn readiness_codes(raw: &mut RawApp) {
         if check.http_status_codes_for_ready.is_empty() {
             check.http_status_codes_for_ready.push(200);
         }
+    }
+}
+
+/// Members have numbers and a machine each, and are updated one at a time.
+fn members(raw: &mut RawApp) {
+    if raw.members != Some(true) {
+        return;
+    }
+    raw.indexed.get_or_insert(true);
+    raw.upgrade_strategy.get_or_insert(UpgradeStrategy::new(0.0, 1.0));
+    let (constraints, apart) = (raw.constraints.get_or_insert_default(), ["hostname", "UNIQUE"]);
+    if !constraints.iter().any(|constraint| *constraint == apart) {
+        constraints.push(apart.map(str::to_owned).into());
     }
 }
 

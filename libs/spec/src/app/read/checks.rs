@@ -41,6 +41,21 @@ pub(in crate::app) fn health_check(node: JsonNode<'_>) -> Option<HealthCheck> {
     })
 }
 
+pub(in crate::app) fn primary_check(node: JsonNode<'_>) -> Option<Box<PrimaryCheck>> {
+    let check = node.object()?;
+    let command = check.optional("command", command);
+    let implied = if command.is_some() { HealthProtocol::Command } else { HealthProtocol::Http };
+    Some(Box::new(PrimaryCheck {
+        protocol: check.optional("protocol", |node| node.choice(PROTOCOLS)).unwrap_or(implied),
+        command,
+        interval_seconds: check.optional("intervalSeconds", count).unwrap_or(PrimaryCheck::INTERVAL_SECONDS),
+        path: check.optional("path", JsonNode::text),
+        port: check.optional("port", port),
+        port_index: check.optional("portIndex", port).map(u32::from),
+        timeout_seconds: check.optional("timeoutSeconds", count).unwrap_or(PrimaryCheck::TIMEOUT_SECONDS),
+    }))
+}
+
 /// Parses the health checks of a role, which has no unknown fields, and fills in their defaults. Paths begin at the list.
 pub(crate) fn health_checks_of_role(list: &Value) -> Result<Vec<HealthCheck>, Vec<Violation>> {
     let errors = JsonErrors::with_unknown_fields();

@@ -156,7 +156,11 @@ impl App {
 
     /// Whether it sets a field that masters of 0.5 would lose.
     pub fn has_fields_after_0_5(&self) -> bool {
-        self.schedule.is_some() || self.shares_machine || self.keep_exited || self.files_owner.is_some()
+        self.schedule.is_some()
+            || self.shares_machine
+            || self.keep_exited
+            || self.files_owner.is_some()
+            || self.template().is_replicated()
     }
 
     /// Returns the size of the fields with higher tags than `last` in the binary form.

@@ -139,6 +139,10 @@ app_fields! {
     /// Memory that is reserved for each task, in MiB. A task that uses more is killed.
     #[serde(serialize_with = "whole_as_integer")]
     6 mem "mem": always f64 = 128.0, read amount, stored plain, shown One(Number), after "cpus";
+    /// The instances replicate their persistent volumes among themselves. They are `indexed` and on different machines, planned stops
+    /// leave a majority, and one whose machine is replaced starts empty.
+    91 members "members": omitted bool, read JsonNode::flag, stored plain, shown One(Flag), after "priority",
+        extension Run;
     /// Keeps a copy of the volumes on another machine.
     72 mirror "mirror": optional MirrorPolicy, read lifecycle::mirror, stored json, extension Rollout;
     12 networks "networks": always Vec<Network>
@@ -162,6 +166,7 @@ app_fields! {
     11 port_definitions "portDefinitions": optional Vec<PortDefinition>,
         read |node| node.list(network::port_definition), stored ports;
     also ports: Option<Vec<u16>> = |app| app.optional("ports", |node| node.list(port));
+    92 primary_check "primaryCheck": optional Box<PrimaryCheck>, read checks::primary_check, stored json, extension Run;
     /// Work of higher priority is placed first, and evicts work of lower priority if there is no room; 0 without it.
     44 priority "priority": omitted i32, read JsonNode::priority, stored plain, shown One(Integer), after "perAgent",
         extension Rollout;

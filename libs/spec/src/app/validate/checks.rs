@@ -19,6 +19,17 @@ pub(super) fn checks(subject: ValidationInput<'_>, found: &mut Findings) {
     found.require(by_agent <= 1, "/", "AppDefinition can contain at most one Mesos health check");
     subject.app.check.iter().for_each(|check| informational(subject, check, found));
     readiness(subject, found);
+    if let Some(check) = subject.app.primary_check.as_ref().map(|check| check.as_health_check()) {
+        let ports = subject.app.port_count();
+        match check.port_index.is_some_and(|index| index as usize >= ports) {
+            true => found.require(
+                false,
+                "/primaryCheck",
+                "needs a port, or the portIndex of one of the app's ports",
+            ),
+            false => health_check("/primaryCheck", &check, ports, subject.app.is_docker(), found),
+        }
+    }
 }
 
 /// Returns the rules that the health checks of the role at `at` violate. It has this number of ports.

@@ -1,4 +1,6 @@
-//! Rules about `autoscale`, `restart`, `schedule`, `runToCompletion`, `mirror` and `failover`.
+//! Rules about `autoscale`, `restart`, `schedule`, `runToCompletion`, `mirror`, `failover` and `members`.
+
+use base::limits::MEMBERS_MAX;
 
 use super::{Findings, ValidationInput};
 use crate::app::model::{Autoscale, RestartPolicy, Volume, VolumeMode};
@@ -8,6 +10,7 @@ pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     app.autoscale.into_iter().for_each(|bounds| autoscale(subject, bounds, found));
     failover(subject, found);
     schedule(subject, found);
+    members(subject, found);
     let message = "needs the field restart, since a task that is always started again never completes";
     found.require(app.run_to_completion != Some(true) || app.restart.is_some(), "/runToCompletion", message);
     let runs_once = app.restart.is_some_and(|restart| restart.policy == RestartPolicy::Never);
@@ -69,6 +72,29 @@ fn schedule(subject: ValidationInput<'_>, found: &mut Findings) {
             format!("cannot be combined with {name}"),
         );
     }
+}
+
+fn members(subject: ValidationInput<'_>, found: &mut Findings) {
+    let app = subject.app;
+    if app.members == Some(true) {
+        found.require(app.has_persistent_volumes(), "/members", "needs a persistent volume");
+        found.require(app.indexed == Some(true), "/members", "needs indexed");
+        let is_plain = app.mirror.is_none()
+            && app.failover.is_none()
+            && app.shares_machine != Some(true)
+            && !app.best_effort.unwrap_or(false);
+        found.require(
+            is_plain,
+            "/members",
+            "cannot be combined with mirror, failover, sharesMachine or bestEffort",
+        );
+    } else if app.primary_check.is_none() {
+        return;
+    }
+    let most = app.instances.max(app.autoscale.map(|bounds| bounds.max));
+    let message =
+        format!("must be at most {MEMBERS_MAX} with members or primaryCheck, which also rules out perAgent");
+    found.require(most <= Some(MEMBERS_MAX) && app.per_agent != Some(true), "/instances", message);
 }
 
 fn failover(subject: ValidationInput<'_>, found: &mut Findings) {

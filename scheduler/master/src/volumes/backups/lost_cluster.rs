@@ -34,8 +34,11 @@ pub(in crate::volumes) async fn restore_all(cluster: &Arc<MasterContext>) -> Tra
         let _repeated = record(recovery.clone()).await;
     }
     let snapshots = async { RemoteRepository::of(cluster, &backups.settings)?.snapshots().await }.await;
-    let keys: Vec<_> = cluster.state().volumes_with_data().map(|claim| claim.key()).collect();
-    for key in keys {
+    // With too few machines for all members, as in a rehearsal, the first ones return.
+    let mut keys =
+        Vec::from_iter(cluster.state().volumes_with_data().map(|claim| (claim.index, claim.key())));
+    keys.sort();
+    for (_, key) in keys {
         // A person may have restored it meanwhile.
         let state = cluster.state();
         if let Some(claim) = state.volumes.get(&key).filter(|claim| state.awaits_backup(claim))

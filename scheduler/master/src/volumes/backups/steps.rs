@@ -89,7 +89,11 @@ async fn prepare(
             let command = state.app(app).and_then(|entry| entry.app.backup_dump.clone());
             let running = state.tasks_of(app).filter(|task| task.condition == Condition::Running);
             let task = running.min_by_key(|task| {
-                (!task.is_serving(), task.identity.as_ref().map(|identity| identity.index))
+                (
+                    state.is_primary(task) != Some(true),
+                    !task.is_serving(),
+                    task.identity.as_ref().map(|identity| identity.index),
+                )
             });
             let (task, command) = task.zip(command).ok_or_else(|| refused("the app has no running task"))?;
             (

@@ -25,6 +25,7 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult
     let to = volumes::named_target(api, request)?;
     let (name, into) = (request.query.get("name").unwrap_or_default(), request.query.get("into"));
     if into.is_none() && !name.is_empty() {
+        refuse_members(&api.cluster.state(), name)?;
         create_missing(api, name).await?;
     }
     let state = api.cluster.state();
@@ -38,6 +39,9 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult
         Some(claims) => choose_together(api, request, &claims).await?,
         None => {
             let (repository, snapshot) = choose(api, request, "volume").await?;
+            if into.is_none() {
+                refuse_members(&state, snapshot.subject.name())?;
+            }
             let agent = to.clone().map_or_else(|| repository.worker(), Ok)?;
             let claim = destination(api, &snapshot.subject, into, agent).await?;
             (repository, vec![(claim, snapshot)])
@@ -69,6 +73,28 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult
     let mut warnings = warnings(&state, &parts, into.map(|_| &all[..]));
     warnings.extend(left_behind(&parts, &all).filter(|_| into.is_none()));
     Ok(response::with_warnings(volumes::describe(api, first, StatusCode::OK)?, &warnings))
+}
+
+/// Refuses an app or a group with members that have backups: one that is restored would just catch up with the others.
+fn refuse_members(state: &State, name: &str) -> ApiResult<()> {
+    let path = format!("/{}", name.trim_matches('/'));
+    let mut apps = state.app_by_path(&path).into_iter().chain(state.apps_in(&path)).map(|entry| &entry.app);
+    let Some(app) = apps.find(|app| app.members && app.instances != 1 && app.backup_exclude.is_empty())
+    else {
+        return Ok(());
+    };
+    let dump = app.backup_dump.as_ref().map(|_| {
+        format!(
+            " Fetch its dump with `clusterctl backups restore {} --dump --file dump`, and load that.",
+            app.id
+        )
+    });
+    Err(ApiError::conflict(format!(
+        "Nothing was restored: the members of {} would overwrite a restored one.{} Other volumes are restored by their names, and \
+         that of one member with --into",
+        app.id,
+        dump.unwrap_or_default()
+    )))
 }
 
 /// Creates the shared volumes of an app or a group that have backups, and that no task has created yet. They would start empty beside

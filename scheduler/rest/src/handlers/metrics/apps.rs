@@ -39,6 +39,8 @@ struct MeasuredApp {
     /// Whether its tasks fail again and again, also while all of them run.
     is_failing: bool,
     is_stopped: bool,
+    has_primary: Option<bool>,
+    spare_members: Option<u32>,
     /// What the tasks use together; `None` if that is not added up.
     used: Option<ResourceUsage>,
 }
@@ -89,6 +91,15 @@ impl AppMetrics {
         ];
         for (name, value) in gauges {
             self.apps.iter().for_each(|app| samples.gauge_with(name, &[app.label()], value(app)));
+        }
+        let optional: [AppMetric<MeasuredApp, Option<u32>>; 2] = [
+            ("gantry_app_primary", |app| app.has_primary.map(u32::from)),
+            ("gantry_app_spare_members", |app| app.spare_members),
+        ];
+        for (name, value) in optional {
+            for (app, value) in self.apps.iter().filter_map(|app| Some((app, value(app)?))) {
+                samples.gauge_with(name, &[app.label()], f64::from(value));
+            }
         }
         let counters: [AppMetric<AppEntry, u32>; 2] = [
             ("gantry_app_restarts_total", |entry| entry.restarts),
@@ -168,6 +179,8 @@ impl MeasuredApp {
                 && serving_count(state, entry, silent, now) == 0,
             is_failing: repeated_failure(entry, now).is_some(),
             is_stopped: is_stopped(state, entry),
+            has_primary: entry.app.primary_check.as_ref().map(|_| state.primary_of(&entry.app.id).is_some()),
+            spare_members: state.majority_of(&entry.app.id, |_| false).map(state::Majority::spare),
             used,
         }
     }

@@ -135,6 +135,7 @@ pub(super) static ROUTES: &[Route] = &[
         change("POST", Log, Measured, &[], "Moves the tasks of an agent to others.",
             |call| Box::pin(agents::drain(call.api, call.request, call.id))).returns::<api::OneAgent>()
             .query(&[Field("deadline", Integer, "Seconds after which tasks that are still there are ended."),
+                Field("force", Flag, "Stops at once the members there that their majority cannot spare."),
                 Field("moveVolumes", Flag, "Also moves its persistent volumes to other agents."),
                 Field("reboot", Flag, "Records that the drain is for a reboot, which `clusterctl reboot` then continues.")]),
     ]),

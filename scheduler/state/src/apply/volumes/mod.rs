@@ -101,7 +101,10 @@ impl ApplyContext<'_> {
             index: task.identity.as_ref().map_or(0, |identity| identity.index),
             job_key: task.volumes().cloned(),
             copies: VolumeCopies {
-                mirror: self.state.default_mirror(&task.id.instance.owner.path()),
+                mirror: match task.app.members {
+                    true => Default::default(),
+                    false => self.state.default_mirror(&task.id.instance.owner.path()),
+                },
                 ..VolumeCopies::default()
             },
         });

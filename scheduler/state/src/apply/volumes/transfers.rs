@@ -37,7 +37,9 @@ impl ApplyContext<'_> {
                 begun.collect::<Result<Vec<_>, _>>()?.into_iter().for_each(|claim| self.replace_claim(claim));
             }
             VolumeStep::Hold => {
-                transfer?;
+                if transfer?.kind.reads_data() {
+                    self.state.check_budget(&claim)?;
+                }
                 for (claim, transfer) in self.checked_parts(&claim)? {
                     self.hold_volumes(claim, transfer)?;
                 }
@@ -132,6 +134,9 @@ impl ApplyContext<'_> {
         };
         let transfer = VolumeTransfer { id, kind, began_at: self.state.now, target, is_held: false };
         self.state.check_transfer(&claim, &transfer)?;
+        if kind == VolumeTransferKind::Move {
+            self.state.check_budget(&claim)?;
+        }
         if transfer.target.is_some() {
             self.check_no_run(&claim)?;
         }

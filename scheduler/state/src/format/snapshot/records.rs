@@ -390,6 +390,8 @@ pub(super) struct TaskRecord {
     pub(super) original_staged_at: Option<Timestamp>,
     #[serde(skip)]
     pub(super) restarts: Option<spec::wire::TaskRestarts>,
+    #[serde(skip)]
+    pub(super) primary_term: Option<crate::model::primary::PrimaryTerm>,
 }
 
 base::tagged_fields!(TaskRecord {
@@ -420,6 +422,7 @@ base::tagged_fields!(TaskRecord {
     29 evicted = None;
     30 original_staged_at = None;
     40 restarts = None;
+    41 primary_term = None;
 });
 
 /// A run. A job may have a thousand runs, and nearly all have the same definition.
@@ -809,6 +812,7 @@ impl TaskRecord {
             evicted: task.evicted,
             original_staged_at: task.rare.original_staged_at(),
             restarts: task.restarts().cloned(),
+            primary_term: task.rare.primary_term(),
             memory_kills: task.memory_kills,
             devices: task.devices.to_vec(),
             image_check: if format.since_0_4() { task.image_check } else { ImageCheck::NotAwaited },

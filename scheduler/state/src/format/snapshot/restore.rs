@@ -364,6 +364,7 @@ fn task(state: &State, record: TaskRecord) -> Result<Task, SnapshotError> {
     Ok(Task {
         rare: RareFields::new(claim.and_then(|claim| claim.job_key.clone()), record.containers.into())
             .with_restarts(record.restarts)
+            .with_primary_term(record.primary_term)
             .with_original_staged_at(record.original_staged_at),
         agent: agent.id.clone(),
         is_migrating: false,

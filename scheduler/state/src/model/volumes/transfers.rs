@@ -229,6 +229,10 @@ pub enum VolumeRefusal {
          `--to HOST`"
     )]
     NotAlone(String),
+    #[error(
+        "Only {0} serve, so this one cannot stop without the loss of their majority. Repeat this when the others are healthy"
+    )]
+    NeededMember(crate::Majority),
     #[error("The task cannot run on {host}: {}", .reason.text())]
     DoesNotFit { host: String, reason: Reason },
     #[error(transparent)]
@@ -404,14 +408,23 @@ impl State {
         })
     }
 
-    /// Whether a move has to wait before it stops the task, because another instance of the app has not come back from a transfer.
+    /// Whether a move has to wait before it stops the task, because another instance of the app has not come back from a transfer, or
+    /// because members need it for their majority.
     pub fn awaits_other_instance(&self, claim: &VolumeClaim) -> bool {
         let Some(entry) = self.app_of(&claim.task).filter(|_| claim.job_key.is_none()) else { return false };
         let serves = |claim: &VolumeClaim| self.tasks.get(&claim.task).is_some_and(|task| task.is_serving());
         let claims = || self.volume_claims(&entry.app.id);
-        serves(claim)
-            && claims().filter(|other| serves(other)).count() < entry.app.instances as usize
-            && claims().any(|other| !serves(other) && (other.is_held() || !other.copies.previous.is_empty()))
+        self.check_budget(claim).is_err()
+            || serves(claim)
+                && claims().filter(|other| serves(other)).count() < entry.app.instances as usize
+                && claims()
+                    .any(|other| !serves(other) && (other.is_held() || !other.copies.previous.is_empty()))
+    }
+
+    /// Checks that a transfer may stop the task with these volumes now.
+    pub fn check_budget(&self, claim: &VolumeClaim) -> Result<(), VolumeRefusal> {
+        let needed = self.tasks.get(&claim.task).and_then(|task| self.majority_needing(task, |_| false));
+        needed.map_or(Ok(()), |majority| Err(VolumeRefusal::NeededMember(majority)))
     }
 
     /// Returns an agent to which the volumes can move: that of their mirror, or else the one with the most free memory. Moves in

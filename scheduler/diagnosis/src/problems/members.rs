@@ -1,0 +1,35 @@
+//! Reports the apps that are down although some of their tasks are healthy: they lack a primary, or a majority of their members.
+
+use state::Task;
+
+use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
+use crate::reasons::ProblemReason;
+
+pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    let state = view.state;
+    let replicated =
+        state.apps.values().filter(|entry| entry.app.template().is_replicated() && !entry.is_removed);
+    replicated.filter_map(move |entry| {
+        let id = &entry.app.id;
+        let is_silent =
+            |task: &Task| task.is_unreachable() || view.agents.silent_seconds(&task.agent).is_some();
+        // Otherwise it is still starting, or has the problem of any app that is down.
+        state.tasks_of(id).find(|task| task.has_served(view.now) && !is_silent(task))?;
+        let reason = match state.majority_of(id, is_silent) {
+            Some(majority) if !majority.holds() && entry.stable_version.is_some() => {
+                ProblemReason::NoMajority(majority)
+            }
+            _ if state.tasks_of(id).all(|task| is_silent(task) || state.is_primary(task) == Some(false)) => {
+                ProblemReason::NoPrimary
+            }
+            _ => return None,
+        };
+        Some(Problem::new(
+            Severity::Critical,
+            ProblemKind::App,
+            id.to_string(),
+            ProblemCause::Replication,
+            reason,
+        ))
+    })
+}
