@@ -71,7 +71,12 @@ impl Laptop {
 
     /// Runs a command that changes something.
     pub fn act(&self, command: &str) -> anyhow::Result<String> {
-        self.act_as(command, command)
+        self.act_as(command, command, COMMAND_SECONDS)
+    }
+
+    /// The same for one that takes several machines in turn.
+    pub fn act_patiently(&self, command: &str) -> anyhow::Result<String> {
+        self.act_as(command, command, 5 * COMMAND_SECONDS)
     }
 
     /// Runs a command at a terminal, in an empty directory, and answers its questions with yes.
@@ -82,13 +87,14 @@ impl Laptop {
             &format!(
                 "cd $(mktemp -dp ~); yes | head -5 | TERM=dumb script -qec '{quoted}' -E never /dev/null"
             ),
+            COMMAND_SECONDS,
         )
     }
 
-    fn act_as(&self, command: &str, script: &str) -> anyhow::Result<String> {
+    fn act_as(&self, command: &str, script: &str, seconds: u32) -> anyhow::Result<String> {
         self.transcript.lock().unwrap().push(format!("{command}    # {}", now()));
         self.log("commands.log", &format!("$ {command}"));
-        let result = self.run(&format!("exec 2>&1; {script}"), COMMAND_SECONDS);
+        let result = self.run(&format!("exec 2>&1; {script}"), seconds);
         let printed = result.as_ref().map_or_else(|error| format!("FAILED: {error}"), Clone::clone);
         self.log("commands.log", &format!("end of {command}\n{printed}"));
         result

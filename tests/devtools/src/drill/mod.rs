@@ -5,6 +5,7 @@
 mod inspection;
 mod known;
 mod laptop;
+mod members;
 mod operator;
 mod plan;
 mod round;
@@ -50,6 +51,9 @@ pub struct DrillArgs {
     /// Play the round of each known failure, to check that it still fails.
     #[arg(long, conflicts_with = "rounds")]
     known: bool,
+    /// Run the shop on examples/postgres-ha instead, and cut off its primary this many times.
+    #[arg(long, value_name = "CUTS", num_args = 0..=1, default_missing_value = "20", conflicts_with_all = ["rounds", "known", "minutes"])]
+    members: Option<usize>,
     /// After a failure, leave the machines running until Ctrl-C.
     #[arg(long)]
     keep: bool,
@@ -68,6 +72,7 @@ pub fn run(args: &DrillArgs) -> anyhow::Result<ExitCode> {
         packages::ensure_programs(&[("jq", "jq"), ("openssl", "openssl")])?;
         SshMachines::download()?;
         S3Server::programs()?;
+        args.members.map(|_| members::download()).transpose()?;
         if args.program.is_none() || !word2vec.exists() {
             cargo::build(&["clusterctl", "word2vec"], Profile::Dev)?;
         }
@@ -85,6 +90,12 @@ pub fn run(args: &DrillArgs) -> anyhow::Result<ExitCode> {
     }
     let mut drill =
         Drill { args, seed, known, plans, began: Instant::now(), played: Vec::new(), failures: 0 };
+    if let Some(cuts) = args.members {
+        let Err(error) = members::run(&laptop, cuts, seed) else { return Ok(ExitCode::SUCCESS) };
+        println!("  FAILED: {error:#}");
+        drill.keep(&laptop);
+        return Ok(ExitCode::FAILURE);
+    }
     while drill.next_plan().is_some() {
         Witnesses::attend(&laptop, |witnesses| drill.play_on_new_cluster(witnesses))?;
         laptop.ask("for name in m1 m2 m3 m4; do machine $name off; done")?;
@@ -99,7 +110,7 @@ impl DrillArgs {
         if self.known {
             return known.iter().map(|it| it.recipe).collect();
         }
-        if !self.rounds.is_empty() {
+        if !self.rounds.is_empty() || self.members.is_some() {
             return self.rounds.clone().into();
         }
         // No round takes less than a minute. The second checks one entry of the known failures.

@@ -1,0 +1,3 @@
+FROM debian:trixie-slim
+COPY shop.py /
+CMD ["python3", "/shop.py"]
