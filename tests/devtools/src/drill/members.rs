@@ -93,8 +93,6 @@ impl Shop<'_> {
         self.cut(&format!("machine {dead} off"))?;
         laptop.act_patiently(&format!("members replace {dead} m4"))?;
         println!("after `machines replace`: three members, with all {} orders", self.recover()?);
-        laptop.act_patiently("members redis")?;
-        println!("Redis has failed over; the database has all {} orders", self.recover()?);
 
         let saved = self.orders.lock().unwrap().clone();
         laptop.act_patiently("members backup")?;
@@ -107,6 +105,8 @@ impl Shop<'_> {
                 saved.len()
             );
         }
+        laptop.act_patiently("members redis")?;
+        println!("Redis has failed over; the database has all {} orders", self.recover()?);
         Ok(())
     }
 
