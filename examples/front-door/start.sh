@@ -4,6 +4,12 @@ set -eu
 for peer in $PEERS; do
     if ip -o address show to "$peer" | grep -q .; then own=$peer; else others="${others:-} $peer"; fi
 done
+# A machine that is cut off from its peers hears no election, and would hold the address beside them. It yields if another one answers
+# for the address. The last machine alive keeps it.
+cat >/etc/keepalived/connected.sh <<END
+curl -s --parallel --parallel-immediate -m 0.5 $(for peer in $others; do printf 'http://%s/.well-known/gantry-ready ' "$peer"; done) 2>/dev/null |
+    grep -q . || arping -qD -c 1 -I $INTERFACE ${ADDRESS%/*}
+END
 cat >/etc/keepalived/keepalived.conf <<END
 global_defs {
     vrrp_version 3
@@ -15,11 +21,17 @@ vrrp_script ready {
     interval 1
     fall 2
 }
+vrrp_script connected {
+    script "/bin/sh /etc/keepalived/connected.sh"
+    interval 2
+    timeout 5
+}
 vrrp_instance edge {
     interface $(ip -o address show to "${own:?PEERS has no address of this machine}" | cut -d ' ' -f 2)
     virtual_router_id 51
     advert_int 0.5
     nopreempt
+    garp_master_refresh 1
     unicast_src_ip $own
     unicast_peer {
 $(for peer in $others; do echo "        $peer"; done)
@@ -29,6 +41,7 @@ $(for peer in $others; do echo "        $peer"; done)
     }
     track_script {
         ready
+        connected
     }
 }
 END

@@ -30,7 +30,7 @@ fn time_until(since: Instant, what: &str, is_done: impl Fn() -> anyhow::Result<b
 #[test]
 fn visitors_leave_a_silent_machine_and_stay_through_a_restart_of_its_agent() -> anyhow::Result<()> {
     packages::ensure_programs(&[("knotd", "knot"), ("knsupdate", "knot-dnsutils")])?;
-    let system = debian::system_of("bookworm", "keepalived,curl")?;
+    let system = debian::system_of("bookworm", "keepalived,curl,iputils-arping")?;
     in_namespace(|scratch| {
         let mut cluster = SeparateMachines::new(scratch)?;
         cluster.agent_args.push("--ingress".to_owned());

@@ -35,7 +35,12 @@ pub(super) fn download() -> anyhow::Result<[PathBuf; 4]> {
         let mut pip = Command::new(python::plain_interpreter()?);
         output_of(pip.args(["-m", "pip", "download", "--no-deps", PATRONI, "-d"]).arg(&wheels))?;
     }
-    Ok([cargo::root(), debian::system_of("trixie", PACKAGES)?, debian::system("keepalived,curl")?, wheels])
+    Ok([
+        cargo::root(),
+        debian::system_of("trixie", PACKAGES)?,
+        debian::system("keepalived,curl,iputils-arping")?,
+        wheels,
+    ])
 }
 
 /// An order that the shop has acknowledged.
