@@ -46,7 +46,7 @@ fn all_paths_follow_the_primary_and_members_keep_their_majority_and_data() -> an
         let ask = |name: &str| answering(run(&format!("compose exec -T web peer ask {name}:5432")));
         fs::write(&file, PROJECT)?;
         run("compose up")?;
-        wait_for_problem(&cluster, "it has no primary")?;
+        wait_for_problem(&cluster, "passes its primary check, which runs a command")?;
         wait_for("the names of members", || Ok([ask("db-1")?, ask("shop-db-3")?] == ["db-1", "db-3"]))?;
         assert!(ask("db").unwrap_err().to_string().contains("refused"));
 
@@ -90,6 +90,12 @@ fn all_paths_follow_the_primary_and_members_keep_their_majority_and_data() -> an
                 && run("status /shop/db")?.contains("RUNNING, primary")
         );
 
+        fs::write(&file, PROJECT.replace("x-members: 3", "x-members: 1"))?;
+        for line in ["compose up", "scale /shop/db 1 --force"] {
+            let error = run(line).unwrap_err().to_string();
+            assert!(error.contains("would be left with 1 of 3 members"), "{error}");
+        }
+        assert!(run("agents drain m2 --detach")?.contains("The other members can spare it"));
         run("agents drain m2 --deadline 0s")?;
         assert!(run("agents drain m3 --deadline 0s --detach")?.contains("only 2 of 3 members serve"));
         run("agents drain m3 --force")?;

@@ -128,10 +128,10 @@ pub async fn remove(
         let answer: DeploymentResult =
             master.call(Method::PUT, "/v2/apps?force=true", Some(&suspended)).await?;
         terminal::print_error(&format!(
-            "these services stay without containers, and keep the data of their members: {}",
+            "these services are stopped, and keep the data of their members: {}",
             ids.join(", ")
         ));
-        changes.push((&kept[..], AcceptedChange::of_many(&answer, ids.join(", "), ids, Vec::new())));
+        changes.push((&[][..], AcceptedChange::of_many(&answer, ids.join(", "), ids, Vec::new())));
     }
     for part in services.chunks(if group.is_some() { usize::MAX } else { 1 }) {
         let ids: Vec<String> = part.iter().map(|service| service.definition.id.clone()).collect();

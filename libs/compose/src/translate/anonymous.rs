@@ -125,7 +125,7 @@ impl Translation {
                 errors.push(format!(
                     "services.{service}: its anonymous volume or VOLUME at {first} is on one machine, which rules out {key}. {}If the \
                      data may end with each task, add `{{type: volume, target: {first}, x-persistent: false}}` to `volumes`",
- if app.members { "Mount a named volume there. " } else { "" }
+                    if app.members { "Mount a named volume there. " } else { "" }
                 ));
             } else if app.per_agent {
                 warnings.push(format!("services.{service}: {first} is a volume of Docker on each machine, and `down` keeps those"));

@@ -1,5 +1,6 @@
 //! Reports the apps that are down although some of their tasks are healthy: they lack a primary, or a majority of their members.
 
+use spec::app::PrimaryCheck;
 use state::Task;
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
@@ -14,13 +15,13 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let is_silent =
             |task: &Task| task.is_unreachable() || view.agents.silent_seconds(&task.agent).is_some();
         // Otherwise it is still starting, or has the problem of any app that is down.
-        state.tasks_of(id).find(|task| task.has_served(view.now) && !is_silent(task))?;
+        let task = state.tasks_of(id).find(|task| task.has_served(view.now) && !is_silent(task))?;
         let reason = match state.majority_of(id, is_silent) {
             Some(majority) if !majority.holds() && entry.stable_version.is_some() => {
                 ProblemReason::NoMajority(majority)
             }
             _ if state.tasks_of(id).all(|task| is_silent(task) || state.is_primary(task) == Some(false)) => {
-                ProblemReason::NoPrimary
+                ProblemReason::NoPrimary(probe_text(task.app.primary_check.as_ref()?))
             }
             _ => return None,
         };
@@ -32,4 +33,14 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             reason,
         ))
     })
+}
+
+/// A command may hold a password, and problems are sent to channels, so it is left out.
+fn probe_text(check: &PrimaryCheck) -> String {
+    let path = check.path.as_ref().map_or_else(String::new, |path| format!(" for {path}"));
+    match (&check.command, check.port) {
+        (Some(_), _) => "runs a command".to_owned(),
+        (None, Some(port)) => format!("asks port {port}{path}"),
+        (None, None) => format!("asks the port with index {}{path}", check.port_index.unwrap_or(0)),
+    }
 }

@@ -195,8 +195,8 @@ pub enum ProblemReason {
     RunOfAppFailed { app: base::ids::AppId, failure: String },
     #[error("a start was left out, because the run before it has not ended")]
     RunOverdue,
-    #[error("it has no primary: no task on a machine that responds passes its primary check")]
-    NoPrimary,
+    #[error("it has no primary: no task on a machine that responds passes its primary check, which {0}")]
+    NoPrimary(String),
     #[error("only {0} serve, which is no majority")]
     NoMajority(state::Majority),
     #[error("{percent}% of its requests get an error")]

@@ -377,6 +377,8 @@ pub enum StayReason {
         "only {0} serve, and their majority needs this one. It stops when the others are healthy, or with --force"
     )]
     NeededMember(state::Majority),
+    #[error("its data is on this agent. The other members can spare it, and `--deadline 0s` stops it now")]
+    SpareMember,
     #[error("the agent is lost; if its machine is off, `{0}` starts the task elsewhere")]
     AgentLost(SuggestedCommand),
     #[error("it belongs to a run, which may finish here")]

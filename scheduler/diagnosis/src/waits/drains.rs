@@ -92,7 +92,13 @@ fn obstacle(state: &State, task: &Task, reports: &QueueReports) -> Option<StayRe
         return None;
     }
     if !task.must_migrate() {
-        return (!moves_with_volumes(state, task)).then_some(StayReason::Volumes);
+        let others = state.majority_of(&task.app.id, |other| other.id == task.id);
+        let reason = if others.is_some_and(state::Majority::holds) {
+            StayReason::SpareMember
+        } else {
+            StayReason::Volumes
+        };
+        return (!moves_with_volumes(state, task)).then_some(reason);
     }
     if task.is_unreachable() {
         let agent = NamedAgent::of(state, state.agents.get(&task.agent)?);

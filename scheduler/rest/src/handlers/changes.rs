@@ -105,10 +105,31 @@ fn computed_command<T>(
     let is_scaling = changes.is_scaling;
     let command = api.cluster.requested(changes.into_command(force));
     check_step_count(&state, &command)?;
+    check_fewer_members(&state, &command)?;
     if api.cluster.expects_marathon() {
         state.check_without_resizing(&command)?;
     }
     Ok(ComputedCommand { command, is_scaling, state, value })
+}
+
+/// Refuses a number of members that would stop the majority of the present ones, which may alone have the last writes.
+fn check_fewer_members(state: &State, command: &Command) -> ApiResult<()> {
+    let deploy = (!state.volumes.is_empty()).then(|| state.resolved_deploy(command)).flatten();
+    for app in deploy.iter().flat_map(|deploy| &deploy.put).map(|put| &put.app.0) {
+        let leaves = |task: &state::Task| task.identity.as_ref().is_some_and(|it| it.index >= app.instances);
+        if let Some((before, left)) =
+            state.majority_of(&app.id, |_| false).zip(state.majority_of(&app.id, leaves))
+            && app.instances > 0
+            && before.serving - left.serving > before.spare()
+        {
+            return Err(ApiError::unprocessable(format!(
+                "{} would be left with {left}, which is no majority. Lower their number by one at a time while all are healthy, \
+                 and first remove that member from the database's own configuration",
+                app.id
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Fills in what a refused client is told of the deployments that lock its apps (`holders`): whether the change may replace the

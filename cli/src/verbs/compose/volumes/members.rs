@@ -27,8 +27,8 @@ pub async fn check_members(
                     .filter(|mount| mount["persistent"].is_object())
                     .filter_map(|mount| mount["containerPath"].as_str());
                 (BTreeSet::from_iter(kept) != own).then(|| {
-                    "its members have data, so it keeps x-members and the names of its volumes. To change those, add a service of \
-                     another name, and load a dump there".to_owned()
+                    "its members have data, but this file lacks x-members or names other volumes. Is it out of date? To change those, \
+                     add a service of another name, and load a dump there".to_owned()
                 })
             }
             Some(_) if app.members => Some(format!(
@@ -55,7 +55,7 @@ async fn missed_data(
     let mut copies = copies.iter().filter(|copy| copy.owner == app && copy.expires_at.is_none());
     if let Some(copy) = copies.find(|copy| copy.paths.iter().any(|path| volumes.contains(path.as_str()))) {
         return Ok(Some(format!(
-            "earlier members have left data, such as {}. Add --start-empty, and the copies stay for `clusterctl volumes use`",
+            "earlier members have left data, such as {0}. Add --start-empty, and the copies stay for `clusterctl volumes use {0}`",
             copy.id
         )));
     }
