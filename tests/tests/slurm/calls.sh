@@ -1,5 +1,5 @@
 #!/bin/bash
-# What workflow tools and people call. Slurm and Gantry must print the same, once the name of the machine is replaced.
+# What workflow tools and people call. Slurm and Gantry must print the same.
 # shellcheck disable=SC2016 # Jobs expand their own variables.
 exec 2>&1
 mkdir work && cd work || exit
@@ -23,9 +23,9 @@ echo "$@" "$GREETING"; echo warning >&2
 #SBATCH --too-late
 srun --unbuffered --output step-%j-%t.out env
 END
-GREETING=hello show sbatch -J a-rather-long-name job.sh -x 'b c'
-show sbatch --parsable --mem 64 -t 90 --wrap 'exit 3'
-show sbatch --parsable --mem 64 -t 5 --wrap 'sleep 600'
+GREETING=hello show sbatch -w node1 -J a-rather-long-name job.sh -x 'b c'
+show sbatch -w node1 --parsable --mem 64 -t 90 --wrap 'exit 3'
+show sbatch -w node1 --parsable --mem 64 -t 5 --wrap 'sleep 600'
 reaches 1,2,3 'COMPLETED FAILED RUNNING'
 show cat 'a-rather-long-name 0001%.out' 1.err slurm-2.out
 grep -E '^SLURM_(JOB_?ID|JOB_NAME|NTASKS|JOB_NUM_NODES|NODEID|JOB_NODELIST|PROCID|LOCALID|CPUS_PER_TASK|MEM_PER_NODE|JOB_PARTITION)=' step-1-0.out | sort
@@ -45,7 +45,7 @@ squeue --format='%i|%T' --states=all --noheader --name wrap | sort
 show scancel 3
 show sacct -o JobID,State --parsable2 -j 999
 squeue -j 999 >/dev/null 2>&1; echo "exit $?"
-show sbatch --mem 64 --array 0-5%1 --wrap 'env | grep ^SLURM_ARRAY | sort; [ $SLURM_ARRAY_TASK_ID = 0 ] || sleep 600'
+show sbatch -w node1 --mem 64 --array 0-5%1 --wrap 'env | grep ^SLURM_ARRAY | sort; [ $SLURM_ARRAY_TASK_ID = 0 ] || sleep 600'
 reaches 4 'COMPLETED RUNNING PENDING'
 show cat slurm-4_0.out
 show sacct -X -o JobID,State,NodeList --parsable2 -j 4

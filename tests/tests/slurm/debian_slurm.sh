@@ -1,5 +1,5 @@
 #!/bin/bash
-# debian_slurm.sh ROOT COMMAND...: runs a command beside a one-node Slurm with accounting, from packages that are unpacked in ROOT.
+# debian_slurm.sh ROOT COMMAND...: runs a command beside a two-node Slurm with accounting, from packages that are unpacked in ROOT.
 # Start it in an empty directory, and in PID, network and UTS namespaces of its own, with which the daemons end.
 set -eu
 root=$1; shift
@@ -17,8 +17,10 @@ listens() { (exec 3<>"/dev/tcp/127.0.0.1/$1"); }
 
 mungekey -c -k key
 munged -F -f --key-file key --socket "$PWD/munge" --pid-file munge.pid --seed-file seed >munge.log 2>&1 &
-mariadb-install-db --no-defaults --force --basedir="$root/usr" --datadir="$PWD/db" --innodb-log-file-size=8M >install.log 2>&1
-mariadbd --no-defaults --user=root --basedir="$root/usr" --datadir="$PWD/db" --socket="$PWD/db/s" --skip-grant-tables \
+# MariaDB deletes the temporary tables that it finds, even those of another server.
+TMPDIR=$PWD mariadb-install-db --no-defaults --force --basedir="$root/usr" --datadir="$PWD/db" --innodb-log-file-size=8M >install.log 2>&1 ||
+    { cat install.log >&2; exit 1; }
+TMPDIR=$PWD mariadbd --no-defaults --user=root --basedir="$root/usr" --datadir="$PWD/db" --socket="$PWD/db/s" --skip-grant-tables \
     --innodb-log-file-size=8M --innodb-flush-log-at-trx-commit=0 >db.log 2>&1 &
 printf '%s\n' "AuthInfo=socket=$PWD/munge" "PluginDir=$plugins" SlurmUser=root | tee slurm.conf >slurmdbd.conf
 printf '%s\n' DbdHost=localhost "PidFile=$PWD/dbd.pid" StorageType=accounting_storage/mysql StorageHost=127.0.0.1 >>slurmdbd.conf
@@ -28,25 +30,43 @@ ClusterName=test
 AccountingStoragePass=$PWD/munge
 SlurmctldHost=localhost
 StateSaveLocation=$PWD/state
-SlurmdSpoolDir=$PWD/spool
+SlurmdSpoolDir=$PWD/spool/%n
 SlurmctldPidFile=$PWD/ctld.pid
-SlurmdPidFile=$PWD/d.pid
+SlurmdPidFile=$PWD/%n.pid
 ProctrackType=proctrack/linuxproc
 MpiDefault=none
 SelectType=select/cons_tres
-SelectTypeParameters=CR_CPU
+SelectTypeParameters=CR_CPU_Memory
+DefMemPerCPU=1000
+DependencyParameters=kill_invalid_depend
+MailProg=/bin/true
+GresTypes=gpu
 SlurmdParameters=config_overrides
-SchedulerParameters=batch_sched_delay=0,sched_interval=1
+SchedulerParameters=batch_sched_delay=0,sched_interval=1,bf_interval=1
 AccountingStorageType=accounting_storage/slurmdbd
-NodeName=localhost CPUs=8 RealMemory=8000
-PartitionName=lab Nodes=localhost Default=YES
+AccountingStorageTRES=gres/gpu
+NodeName=DEFAULT CPUs=4 RealMemory=4000
+NodeName=node1 NodeAddr=127.0.0.1 Port=6821
+NodeName=node2 NodeAddr=127.0.0.1 Port=6822 Features=fast Gres=gpu:a100:2
+PartitionName=lab Nodes=node[1-2] Default=YES
+PartitionName=gpu Nodes=node2
 END
+# Any device passes for a GPU.
+ln -s /dev/null gpu0
+ln -s /dev/zero gpu1
+echo "NodeName=node2 Name=gpu Type=a100 File=$PWD/gpu[0-1] Flags=nvidia_gpu_env" >gres.conf
 echo CgroupPlugin=cgroup/v1 >cgroup.conf
 retry listens 3306
 slurmdbd -D >dbd.log 2>&1 &
 retry sacctmgr -i add cluster test
+retry sacctmgr -i add qos high
+retry sacctmgr -i add account physics,chemistry
+retry sacctmgr -i add user root account=physics,chemistry
 slurmctld -D >ctld.log 2>&1 &
 retry listens 6817
-slurmd -D -d "$root/usr/sbin/slurmstepd" >d.log 2>&1 &
-retry sh -c 'sinfo -h -o %t | grep -x idle'
+for node in node1 node2; do
+    # %N in a file name is the host's name.
+    unshare --uts sh -c "hostname $node && exec \"\$@\"" sh slurmd -D -N $node -d "$root/usr/sbin/slurmstepd" >$node.log 2>&1 &
+done
+retry sh -c 'sinfo -h -p lab -o %D%t | grep -x 2idle'
 "$@"
