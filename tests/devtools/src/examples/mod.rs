@@ -14,6 +14,7 @@ mod frameworks;
 mod mapreduce;
 mod mpi;
 mod ps_lite;
+mod spark;
 pub mod training;
 mod word2vec;
 
@@ -61,6 +62,8 @@ pub enum ExampleName {
     Mpi,
     /// Pi with a Dask cluster.
     Dask,
+    /// The words of many texts, with Apache Spark.
+    Spark,
     /// Training that continues after failures.
     Training,
     /// Programs of PyTorch, MPICH and ps-lite, each by one `clusterctl run` line. Nothing is killed.
@@ -75,6 +78,7 @@ impl ExampleName {
             Self::Dask => python::interpreter_of(&dask::DASK).map(drop),
             Self::Mapreduce | Self::Training => python::plain_interpreter().map(drop),
             Self::Mpi => mpi::install(),
+            Self::Spark => spark::install(),
             Self::Word2vec => Ok(()),
             Self::Frameworks => python::torch_interpreter().map(drop),
         }
@@ -89,6 +93,7 @@ impl ExampleName {
             Self::Mapreduce => mapreduce::run,
             Self::Mpi => mpi::run,
             Self::Dask => dask::run,
+            Self::Spark => spark::run,
             Self::Training => training::run,
             Self::Frameworks => {
                 if disruption == Disruption::Task {
@@ -149,11 +154,15 @@ pub fn check(is_full: bool) -> anyhow::Result<()> {
     ])
 }
 
-/// Returns the examples of the full or the default tier. MXNet, Dask and PyTorch take minutes to install and to start.
+/// Returns the examples of the full or the default tier. MXNet, Dask, Spark and PyTorch take minutes to install and to start.
 pub fn of_tier(is_full: bool) -> Vec<ExampleName> {
     let all = ExampleName::value_variants().iter().copied();
     all.filter(|name| {
-        is_full || !matches!(name, ExampleName::PsLite | ExampleName::Dask | ExampleName::Frameworks)
+        is_full
+            || !matches!(
+                name,
+                ExampleName::PsLite | ExampleName::Dask | ExampleName::Spark | ExampleName::Frameworks
+            )
     })
     .collect()
 }
@@ -290,7 +299,15 @@ mod tests {
 
     #[test]
     fn the_jobs_of_the_examples_are_valid() {
-        for file in ["ps-lite/job", "word2vec/job", "mapreduce/job", "mpi/job", "dask/pi", "training/job"] {
+        for file in [
+            "ps-lite/job",
+            "word2vec/job",
+            "mapreduce/job",
+            "mpi/job",
+            "dask/pi",
+            "spark/job",
+            "training/job",
+        ] {
             let job = spec::job::create(&document(&format!("{file}.json")).unwrap());
             assert!(job.is_ok(), "{file}: {job:?}");
         }
