@@ -213,7 +213,10 @@ impl SeparateMachines {
     pub fn start_agent(&mut self, index: usize) -> anyhow::Result<()> {
         let (masters, machine) = (self.rpc_addresses(), &mut self.machines[index]);
         machine.agent = None;
-        let mut command = machine.command(programs_dir()?.join("clusterctl"));
+        let mut command = machine.command("unshare");
+        command
+            .args(["--uts", "sh", "-ec", r#"hostname "$0"; exec "$@""#, &machine.name])
+            .arg(programs_dir()?.join("clusterctl"));
         add_agent_args(&mut command, "auto", &Path::new(DISK).join("agent"), machine.ip, &masters);
         command.args(["--hostname", &machine.name, "--cpus", "8"]);
         command.args((!self.agent_args.iter().any(|arg| arg.starts_with("--mem="))).then_some("--mem=8192"));

@@ -263,8 +263,12 @@ impl AgentLoop {
                     self.archive_output(&task, &runtime, true);
                     let is_batch =
                         self.core.whole_definition(&task).is_some_and(|app| batch::is_batch(&task, app));
-                    let saver = self.core.whole_definition(&task).and_then(|app| {
-                        self.operations.savers.add(&task, app, &runtime, &self.disk, &self.trees)
+                    let app = self
+                        .core
+                        .whole_definition(&task)
+                        .filter(|app| crate::saving::saves_files(&task, app));
+                    let saver = app.map(|app| (app, self.snapshots())).and_then(|(app, snapshots)| {
+                        self.operations.savers.add(&task, app, &runtime, snapshots, &self.trees)
                     });
                     self.operations.await_exit(runtime, task, is_batch.then(|| self.disk.clone()), saver);
                 }

@@ -429,10 +429,7 @@ impl Operations {
             return;
         }
         self.freezer.interrupt(&task);
-        match signal {
-            Signal::Notice(_) => self.savers.give_notice(&task),
-            _ => self.savers.end(&task),
-        }
+        self.savers.end(&task);
         if signal == Signal::Kill && self.kills.get(&task).is_some_and(|kill| !kill.is_finished()) {
             return;
         }

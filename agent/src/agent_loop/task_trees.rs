@@ -4,11 +4,9 @@
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
 use std::sync::Arc;
 
-use blobs::{FileOwner, Tree};
-use fs_tree::ConfinedDir;
+use blobs::FileOwner;
 use spec::app::TaskFiles;
 use spec::task::image_pull::progress_text;
 use spec::task::runtime::RuntimeKind;
@@ -19,11 +17,9 @@ use crate::sandbox::FetchUsers;
 use crate::sandbox::task_files::{
     is_mountable, mount_links, needs_seed, write_files, write_mount_point, write_seed,
 };
-use crate::saving::listing::FileListing;
 use crate::storage::data_dir::DataDir;
 use crate::task::{FilesUser, LaunchSpec, ProgressFn, Runtime, RuntimeError};
 use crate::trees::TreeCache;
-use crate::trees::saved::{moved, top_of};
 
 /// Brings the image of a launch to this machine: from the store if it was pushed, and otherwise from its registry.
 pub(super) async fn fetch_image(
@@ -106,34 +102,17 @@ pub(super) async fn prepare_saved_files(
     trees: &TreeCache,
 ) -> Result<(), RuntimeError> {
     let failed = |error: io::Error| failure(&error, "the checkpoint");
-    let app = &launch.app;
-    if let Some(spec) = &app.checkpoint
-        && let Some(found) = trees.fetch_checkpoint(app.id.as_str(), &launch.task).await.map_err(failed)?
-    {
-        let of_image = runtime.files_user(launch).await?;
-        let kind = runtime.kind();
-        let launch = launch.clone();
-        let files = TaskFiles { target: spec.path.clone(), tree: found.tree.id(), read_only: false };
-        let write = move || {
-            let user = of_image.map_or_else(|| user_of_machine(kind, launch.app.user.as_deref()), Ok)?;
-            let path = files.path();
-            let tree =
-                Tree::new(moved(found.tree.entries(), &top_of(&found.tree).join(&path), Path::new("")))?;
-            if let Some((parent, name)) = path.parent().zip(path.file_name())
-                && launch.sandbox.join(&path).is_dir()
-            {
-                ConfinedDir::open(&launch.sandbox)?.open_dir(parent)?.remove_tree(name)?;
-            }
-            write_files(&launch.sandbox, &files, 0, &tree, user, &mut &found)
-        };
-        blocking(write).await.map_err(failed)?;
-    }
-    let results = app.results.iter().flat_map(|results| &results.paths);
-    let paths: Vec<String> = results.chain(app.checkpoint.iter().map(|spec| &spec.path)).cloned().collect();
-    let sandbox = launch.sandbox.clone();
-    blocking(move || FileListing::of(&sandbox, &paths)?.write_as_inputs(&sandbox))
-        .await
-        .map_err(|error| failure(&error, "the files"))
+    let found = match launch.app.checkpoint {
+        Some(_) => trees.fetch_checkpoints(launch.app.id.as_str(), &launch.task).await.map_err(failed)?,
+        None => [None, None],
+    };
+    let of_image = if found.iter().any(Option::is_some) { runtime.files_user(launch).await? } else { None };
+    let (kind, launch) = (runtime.kind(), launch.clone());
+    let restore = move || {
+        let user = || of_image.map_or_else(|| user_of_machine(kind, launch.app.user.as_deref()), Ok);
+        crate::saving::snapshot::restore(&launch.sandbox, &launch.app, &found, user)
+    };
+    blocking(restore).await.map_err(failed)
 }
 
 /// Prepares the mount of an entry of `files` from the machine's copy. Returns false if the task needs a copy of its own.

@@ -91,12 +91,15 @@ fn with_modes(mut entries: Vec<TreeEntry>, read_only: bool, user: FilesUser) -> 
         if read_only && entry.kind != TreeEntryKind::Directory {
             entry.mode &= !0o222;
         }
-        if user == FilesUser::Anyone {
-            let of_owner = entry.mode & 0o700;
-            entry.mode |= (of_owner >> 3) | (of_owner >> 6);
-        }
+        entry.mode = mode_for(user, entry.mode);
     }
     Tree::new(entries)
+}
+
+/// If the user of a task is not known, everybody gets the rights of the owner.
+pub(crate) fn mode_for(user: FilesUser, mode: u32) -> u32 {
+    let of_owner = if user == FilesUser::Anyone { mode & 0o700 } else { 0 };
+    mode | (of_owner >> 3) | (of_owner >> 6)
 }
 
 /// Returns a tree with the modes of a read-only copy.

@@ -1,4 +1,4 @@
-//! Tells from metadata which files of a sandbox a task has written, or is writing.
+//! Tells from metadata which files of a sandbox a task has written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -14,8 +14,12 @@ use spec::job::saved_files::sandbox_path;
 
 use crate::sandbox::task_files::mount_links;
 
-/// The listing from before the task's start. It is beside the links of its mounts, and is deleted with them.
-const INPUTS_FILE: &str = "inputs";
+/// The listings from before the task's start: of what no attempt of its instance has written, and of all. They are beside the links of
+/// its mounts, and are deleted with them.
+pub(super) const INPUTS_FILE: &str = "inputs";
+pub(super) const RESTORED_FILE: &str = "restored";
+/// Files that are this many times smaller than the rest are taken for logs.
+const LOG_FACTOR: u64 = 100;
 
 /// The files and links at some paths of a sandbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,21 +66,71 @@ impl FileListing {
         Ok(Self(files))
     }
 
-    /// Remembers this as what the task was given.
-    pub(crate) fn write_as_inputs(&self, sandbox: &Path) -> io::Result<()> {
-        if self.is_empty() {
-            return Ok(());
-        }
+    pub(super) fn write(&self, sandbox: &Path, name: &str) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(system::files::PRIVATE).create(mount_links(sandbox))?;
-        fs::write(mount_links(sandbox).join(INPUTS_FILE), serde_json::to_vec(&Vec::from_iter(&self.0))?)
+        fs::write(mount_links(sandbox).join(name), serde_json::to_vec(&Vec::from_iter(&self.0))?)
+    }
+
+    pub(super) fn read(sandbox: &Path, name: &str) -> Option<Self> {
+        let written = fs::read(mount_links(sandbox).join(name)).ok()?;
+        Some(Self(
+            serde_json::from_slice::<Vec<(OsString, FileVersion)>>(&written).ok()?.into_iter().collect(),
+        ))
     }
 
     /// Returns what the task was given. If that is not known, all files count as its own.
     pub(super) fn inputs(sandbox: &Path) -> io::Result<Self> {
-        let written = fs::read(mount_links(sandbox).join(INPUTS_FILE)).unwrap_or_default();
-        Ok(Self(
-            serde_json::from_slice::<Vec<(OsString, FileVersion)>>(&written).into_iter().flatten().collect(),
-        ))
+        Ok(Self::read(sandbox, INPUTS_FILE).unwrap_or_default())
+    }
+
+    pub(super) fn only(&self, is_kept: impl Fn(&Path) -> bool) -> Self {
+        let kept = self.0.iter().filter(|(path, _)| is_kept(Path::new(path)));
+        Self(kept.map(|(path, version)| (path.clone(), *version)).collect())
+    }
+
+    pub(super) fn below(&self, directory: &str) -> Self {
+        let directory = sandbox_path(directory).unwrap_or_default();
+        self.only(|path| path.starts_with(&directory))
+    }
+
+    /// Returns the files that are the same in both.
+    pub(super) fn shared_with(&self, other: &Self) -> Self {
+        self.only(|path| self.0.get(path.as_os_str()) == other.0.get(path.as_os_str()))
+    }
+
+    pub(super) fn contains(&self, path: &Path) -> bool {
+        self.0.contains_key(path.as_os_str())
+    }
+
+    /// Whether more than a log has changed.
+    pub(super) fn has_advanced(&self, earlier: &Self) -> bool {
+        let bytes =
+            |listing: &Self| listing.0.values().fold(0_u64, |sum, file| sum.saturating_add(file.size));
+        let same = bytes(&self.shared_with(earlier));
+        self != earlier && (bytes(self).max(bytes(earlier)) - same).saturating_mul(LOG_FACTOR) >= same
+    }
+
+    /// Whether the only changes are files that have grown.
+    pub(super) fn has_only_grown(&self, earlier: &Self) -> bool {
+        let mut pairs = self.0.values().zip(earlier.0.values());
+        self.0.keys().eq(earlier.0.keys())
+            && pairs.all(|(new, old)| new == old || new.inode == old.inode && new.size > old.size)
+    }
+
+    /// Says why a marker does not vouch for the files beside and below it.
+    pub(super) fn check_marker(&self, marker: &str) -> Result<(), String> {
+        let path = sandbox_path(marker).unwrap_or_default();
+        let written =
+            self.0.get(path.as_os_str()).ok_or_else(|| format!("its marker {marker} is missing"))?.modified;
+        let directory = path.parent().unwrap_or(&path);
+        match self
+            .0
+            .iter()
+            .find(|(other, file)| file.modified > written && Path::new(other).starts_with(directory))
+        {
+            Some((other, _)) => Err(format!("{} is newer than the marker {marker}", other.display())),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn remove_below(&mut self, directory: &str) {
@@ -117,24 +171,5 @@ impl FileListing {
             written.iter().flat_map(|entry| entry.path.ancestors().skip(1)).map(Path::to_owned).collect();
         stale.retain(|path| !needed.contains(*path));
         copy.retain(|entry| !stale.contains(entry.path.as_path()));
-    }
-
-    /// Whether one of these processes, or any process if none is given, has one of the files open for writing.
-    pub(super) fn has_writer(&self, pids: &[i32]) -> bool {
-        let entries =
-            |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        let processes: Vec<PathBuf> = match pids {
-            [] => entries("/proc".into()).collect(),
-            pids => pids.iter().map(|pid| format!("/proc/{pid}").into()).collect(),
-        };
-        let names: BTreeSet<_> = self.0.keys().filter_map(|path| Path::new(path).file_name()).collect();
-        // The name comes first, since a file of another task may be on a server that hangs. The link has the descriptor's access mode.
-        processes.into_iter().flat_map(|process| entries(process.join("fd"))).any(|link| {
-            link.read_link().is_ok_and(|target| target.file_name().is_some_and(|name| names.contains(name)))
-                && link.symlink_metadata().is_ok_and(|link| link.mode() & 0o200 != 0)
-                && link
-                    .metadata()
-                    .is_ok_and(|file| self.0.values().any(|version| version.inode == file.ino()))
-        })
     }
 }

@@ -2,9 +2,9 @@
 //! and a client that sees the end of a run, find them there.
 
 mod checkpoint;
-pub(crate) mod listing;
+mod listing;
 mod results;
-mod settling;
+pub(crate) mod snapshot;
 
 use std::collections::HashMap;
 use std::io;
@@ -25,6 +25,7 @@ use self::results::ResultBundle;
 use crate::host::free_space::SpaceGuard;
 use crate::sandbox::task_view::TaskView;
 use crate::storage::data_dir::DataDir;
+use crate::storage::volumes::snapshots::Snapshots;
 use crate::task::{Exit, Runtime, RuntimeError};
 use crate::trees::TreeCache;
 use crate::trees::saved::{StagedFiles, moved, top_of};
@@ -36,7 +37,7 @@ const WAIT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// What the savers of one agent's tasks share with it, and with each other.
 #[derive(Default)]
 pub(crate) struct TaskSavers {
-    signals: HashMap<TaskId, SentSignals>,
+    signals: HashMap<TaskId, CancellationToken>,
     bundles: HashMap<RunId, Arc<ResultBundle>>,
 }
 
@@ -48,27 +49,22 @@ pub(crate) struct TaskSaver {
     disk: Arc<DataDir>,
     trees: TreeCache,
     bundle: Arc<ResultBundle>,
-    signals: SentSignals,
-}
-
-/// Each is cancelled before the task gets that signal.
-#[derive(Clone, Default)]
-struct SentSignals {
-    notice: CancellationToken,
-    termination: CancellationToken,
+    snapshots: Snapshots,
+    /// Cancelled before the task gets its first signal.
+    signalled: CancellationToken,
 }
 
 impl TaskSavers {
-    /// Returns the saver of a task, if it has anything to save.
+    /// Returns the saver of a task that [`saves_files`].
     pub(crate) fn add(
         &mut self,
         task: &TaskId,
         whole: &App,
         runtime: &Arc<dyn Runtime>,
-        disk: &Arc<DataDir>,
+        snapshots: Snapshots,
         trees: &TreeCache,
     ) -> Option<Box<TaskSaver>> {
-        let run = task.run().filter(|_| saves_files(task, whole))?;
+        let run = task.run()?;
         if self.bundles.len() > OPEN_BUNDLES_MAX {
             self.bundles.retain(|_, bundle| Arc::strong_count(bundle) > 1);
         }
@@ -76,21 +72,17 @@ impl TaskSavers {
             task: task.clone(),
             app: whole.clone(),
             runtime: runtime.clone(),
-            disk: disk.clone(),
+            disk: snapshots.disk.clone(),
+            snapshots,
             trees: trees.clone(),
             bundle: self.bundles.entry(run.clone()).or_default().clone(),
-            signals: self.signals.entry(task.clone()).or_default().clone(),
+            signalled: self.signals.entry(task.clone()).or_default().clone(),
         }))
     }
 
-    /// Notes that a task is about to get its notice.
-    pub(crate) fn give_notice(&self, task: &TaskId) {
-        self.signals.get(task).inspect(|signals| signals.notice.cancel());
-    }
-
-    /// Notes that a task is about to be terminated, or is gone.
+    /// Notes that a task is about to get a signal, or is gone.
     pub(crate) fn end(&mut self, task: &TaskId) {
-        self.signals.remove(task).inspect(|signals| signals.termination.cancel());
+        self.signals.remove(task).inspect(|signalled| signalled.cancel());
     }
 }
 

@@ -15,7 +15,7 @@ use transfer::{TransferBody, TransferResult};
 use super::TaskSaver;
 use super::listing::FileListing;
 use crate::sandbox::log::{LOG_MODE, SAVED_GAP};
-use crate::trees::saved::{StagedFiles, moved};
+use crate::trees::saved::{SaveKind, StagedFiles, moved};
 
 /// A larger tree takes no more tasks, since both holders read all of it each time.
 const BUNDLE_ENTRIES_MAX: usize = 512;
@@ -63,9 +63,9 @@ impl TaskSaver {
             .filter(|tree| tree.entries().len() < BUNDLE_ENTRIES_MAX && tree.bytes() < BUNDLE_BYTES_MAX);
         let saved = self
             .trees
-            .save(files, spec.paths.clone(), false, earlier.as_ref())
+            .save(files, spec.paths.clone(), SaveKind::Results(earlier.as_ref()))
             .await
-            .map(|tree| *open = Some(tree));
+            .map(|saved| *open = Some(saved.tree));
         senders.into_iter().for_each(|sender| drop(sender.send(saved.clone())));
         saved
     }

@@ -1,57 +1,42 @@
 //! Tests of what counts as a complete checkpoint, and as a result.
 
 use std::fs::{self, File};
-use std::time::Duration;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::listing::FileListing;
-use super::settling::{WritePauses, has_finished_writing};
-use crate::task::Exit;
+
+/// Gives a file a size and a time, and lists the sandbox.
+fn write(sandbox: &Path, name: &str, size: u64, second: u64) -> FileListing {
+    fs::create_dir_all(sandbox.join(name).parent().unwrap()).unwrap();
+    let file = File::create(sandbox.join(name)).unwrap();
+    file.set_len(size).and_then(|()| file.set_modified(UNIX_EPOCH + Duration::from_secs(second))).unwrap();
+    FileListing::of(&sandbox.canonicalize().unwrap(), &[".".to_owned()]).unwrap()
+}
 
 #[test]
-fn a_directory_settles_between_checkpoints_and_never_within_one() {
-    for (computing, files, between_files) in
-        [(600_000, 300, 100), (10_000, 2, 1500), (1000, 2, 300), (200, 1, 0)]
-    {
-        let mut pauses = WritePauses::default();
-        let mut now = Duration::from_millis(computing);
-        for step in 0..40 {
-            pauses.on_change(now);
-            for _ in 1..files {
-                now += Duration::from_millis(between_files);
-                assert!(!pauses.has_settled(now), "{computing}: step {step}");
-                pauses.on_change(now);
-            }
-            now += Duration::from_millis(computing);
-            assert!(pauses.has_settled(now) || now < Duration::from_secs(6), "{computing}: step {step}");
-        }
+fn a_log_beside_a_model_is_no_advance() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), "optimizer", 20_000, 1);
+    let restored = write(dir.path(), "model", 10_000, 1);
+    let logged = write(dir.path(), "runs/events", 88, 2);
+    assert!(!restored.has_advanced(&restored) && !logged.has_advanced(&restored));
+    assert!(write(dir.path(), "runs/events", 99, 3).has_only_grown(&logged));
+    for size in [0, 10_000] {
+        let written = write(dir.path(), "model", size, 4);
+        assert!(written.has_advanced(&restored) && !written.has_only_grown(&logged));
     }
 }
 
 #[test]
-fn the_files_of_a_killed_or_crashed_task_are_not_trusted() {
-    let exit = |code| Exit { code, ..Exit::default() };
-    let trusted = |had_notice, was_interrupted| {
-        [Some(0), Some(1), Some(137), Some(143), None]
-            .map(|code| has_finished_writing(&exit(code), had_notice, was_interrupted))
-    };
-    assert_eq!(trusted(false, None), [true, false, false, false, false]);
-    assert_eq!(trusted(true, None), [true, true, false, false, false]);
-    assert_eq!(trusted(false, Some(false)), [true, true, false, false, false]);
-    assert_eq!(trusted(true, Some(true)), [true, false, false, false, false]);
-    assert!(!has_finished_writing(&Exit { out_of_memory: true, ..exit(Some(1)) }, true, None));
-}
-
-#[test]
-fn only_a_file_that_is_open_for_writing_has_a_writer() {
+fn a_marker_vouches_for_the_older_files_of_its_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let sandbox = dir.path().canonicalize().unwrap();
-    let writer = File::create(sandbox.join("model")).unwrap();
-    let listed = FileListing::of(&sandbox, &[".".to_owned()]).unwrap();
-    let own = [std::process::id() as i32];
-    assert!(listed.has_writer(&own) && listed.has_writer(&[]));
-    drop(writer);
-    let _reader = File::open(sandbox.join("model")).unwrap();
-    assert!(!listed.has_writer(&own));
+    let check = |name, second| {
+        write(dir.path(), name, 1, second).check_marker("./c/last/done").err().unwrap_or_default()
+    };
+    assert!(check("c/last/model", 1).contains("is missing"));
+    assert_eq!([check("c/last/done", 2), check("c/events", 3)], ["", ""]);
+    assert!(check("c/last/model", 4).starts_with("c/last/model is newer"));
 }
 
 #[test]

@@ -26,6 +26,15 @@ pub(crate) struct StagedFiles {
     pub(crate) scans: Vec<Scan>,
 }
 
+/// What a saved tree has.
+pub(crate) enum SaveKind<'a> {
+    /// With the earlier tree that they join.
+    Results(Option<&'a Tree>),
+    Checkpoint {
+        is_doubtful: bool,
+    },
+}
+
 fn directory_of(task: &TaskId) -> PathBuf {
     format!("{}.{}", task.instance.uuid, task.incarnation).into()
 }
@@ -58,14 +67,17 @@ fn tree_of(entries: Vec<TreeEntry>) -> io::Result<Tree> {
 }
 
 impl TreeCache {
-    /// Stores the files of some tasks of one run, together with those of an `earlier` tree. Returns when the masters have recorded that.
+    /// Stores the files of some tasks of one run. Returns when the masters have recorded that.
     pub(crate) async fn save(
         &self,
         staged: Vec<Arc<StagedFiles>>,
         paths: Vec<String>,
-        is_checkpoint: bool,
-        earlier: Option<&Tree>,
-    ) -> TransferResult<Tree> {
+        kind: SaveKind<'_>,
+    ) -> TransferResult<LocalTree> {
+        let (earlier, is_checkpoint, is_doubtful) = match kind {
+            SaveKind::Results(earlier) => (earlier, false, false),
+            SaveKind::Checkpoint { is_doubtful } => (None, true, is_doubtful),
+        };
         let group = staged.first().and_then(|files| GroupId::parse(&files.task.run()?.job.path()).ok());
         let group = group.ok_or_else(|| io::Error::other("the task has no job"))?;
         // This agent may have handed its copy to another one.
@@ -96,21 +108,37 @@ impl TreeCache {
             paths,
             is_checkpoint,
             extends: earlier.map(Tree::id),
+            is_doubtful,
         };
         if let Err(error) = self.ask_patiently(StoreRequest::Save(request)).await {
             let _cached_longer_otherwise = self.on_disk(&key, BlockStore::expire).await;
             return Err(error);
         }
-        Ok(local.tree)
+        Ok(local)
     }
 
-    /// Returns the checkpoint from which a task of the job at `path` continues.
-    pub(crate) async fn fetch_checkpoint(&self, path: &str, task: &TaskId) -> io::Result<Option<LocalTree>> {
-        let answer = self.ask_patiently(StoreRequest::FindCheckpoint { task: task.of_container(0) }).await?;
-        match answer.into_json::<Option<TreeId>>(SMALL_BODY_BYTES_MAX).await? {
-            Some(tree) => self.fetch(path, tree).await.map(Some),
-            None => Ok(None),
+    /// Returns the trees from which a task of the job at `path` continues: that of another instance whose checkpoint directory it
+    /// gets, and that of its own.
+    pub(crate) async fn fetch_checkpoints(
+        &self,
+        path: &str,
+        task: &TaskId,
+    ) -> io::Result<[Option<LocalTree>; 2]> {
+        let task = task.of_container(0);
+        let answer = self.ask_patiently(StoreRequest::FindCheckpoint { task: task.clone() }).await?;
+        let with_directory: Option<TreeId> = answer.into_json(SMALL_BODY_BYTES_MAX).await?;
+        let own = match self.ask_patiently(StoreRequest::FindOwnCheckpoint { task }).await {
+            // Masters of 0.5 don't know the call.
+            Err(TransferError::Conflict(_)) => with_directory,
+            answer => answer?.into_json(SMALL_BODY_BYTES_MAX).await?,
+        };
+        let mut found = [None, None];
+        for (found, tree) in found.iter_mut().zip([with_directory.filter(|_| with_directory != own), own]) {
+            if let Some(tree) = tree {
+                *found = Some(self.fetch(path, tree).await?);
+            }
         }
+        Ok(found)
     }
 
     /// Repeats a call while an agent is away, and for as long as there is no leader: nobody could be told of the failure.
@@ -137,7 +165,9 @@ impl TreeCache {
         let local = self.open_complete(key).await?;
         let local = local.ok_or_else(|| TransferError::Unavailable("its copy is damaged".to_owned()))?;
         let missing = || TransferError::NotFound(format!("{}: the task has written no such file", at.path));
-        let path = directory_of(&at.task).join(sandbox_path(&at.path).ok_or_else(missing)?);
+        // A checkpoint that a later run has taken over keeps the name of its first task.
+        let own = local.tree.entry(&directory_of(&at.task)).map_or(top_of(&local.tree), |entry| &entry.path);
+        let path = own.join(sandbox_path(&at.path).ok_or_else(missing)?);
         let mut on_the_way = path.ancestors().filter_map(|path| local.tree.entry(path));
         if on_the_way.any(|entry| matches!(entry.kind, TreeEntryKind::Symlink { .. })) {
             return Err(TransferError::Refused(format!("{} is behind a link: name its target", at.path)));

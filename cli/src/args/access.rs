@@ -174,6 +174,12 @@ pub struct PolicyArgs {
     /// Allow this shared volume of another group, such as /library/media; * allows all.
     #[arg(long, value_name = "VOLUME")]
     pub volume: Vec<String>,
+    /// Define a partition for sbatch: `gpu=node[1-4]`, `fast=ATTRIBUTE:VALUE` or `all=*`. `default` is that of jobs without one. NAME= removes it.
+    #[arg(long, value_name = "NAME=MACHINES")]
+    pub partition: Vec<String>,
+    /// Give jobs with this --qos of sbatch a priority, such as high=10. NAME= removes it.
+    #[arg(long, value_name = "NAME=PRIORITY")]
+    pub qos: Vec<String>,
     /// Replace the lists of these options instead of adding to them. '' is an empty list.
     #[arg(long)]
     pub replace: bool,

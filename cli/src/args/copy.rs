@@ -37,13 +37,19 @@ pub struct CollectArgs {
     /// Keep the output and what --collect names for this long after the run; 7d with --detach or --collect.
     #[arg(long, value_name = "DURATION", value_parser = seconds, conflicts_with = "job")]
     pub keep: Option<u32>,
-    /// Directory of the sandbox that the next attempt gets, on any machine, after an eviction, a drain or a failure. A command then
-    /// has 3 --retries by default.
+    /// Directory of the sandbox that the next attempt gets, on any machine, after an eviction, a drain or a failure, along with
+    /// what --collect names. A command then has 3 --retries by default, and 30 seconds to exit after SIGTERM.
     #[arg(long, value_name = "DIR", value_parser = sandbox_path, conflicts_with = "job")]
     pub checkpoint: Option<PathBuf>,
     /// Also save it at this interval, in case the machine is lost; 5m by default.
     #[arg(long, value_name = "DURATION", value_parser = seconds, requires = "checkpoint")]
     pub checkpoint_interval: Option<u32>,
+    /// A file in it that the program writes last, such as ckpt/done. Nothing is saved while a file beside or below it is newer.
+    #[arg(long, value_name = "FILE", value_parser = sandbox_path, requires = "checkpoint")]
+    pub checkpoint_marker: Option<PathBuf>,
+    /// Continue from the checkpoint of the job's last run, after a time limit or a failure. --resume=previous takes the one before it.
+    #[arg(long, value_name = "WHICH", num_args = 0..=1, require_equals = true, default_missing_value = "latest", value_parser = ["latest", "previous"])]
+    pub resume: Option<String>,
 }
 
 /// Parses a path. Ids begin with a slash or a letter, so a local path with a colon has to begin with a dot.

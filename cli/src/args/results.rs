@@ -18,7 +18,7 @@ pub struct CollectRunArgs {
     /// Local directory. Files with the same names are replaced.
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub to: PathBuf,
-    /// Fetch the latest checkpoint instead, of a run that has not succeeded.
+    /// Fetch the latest checkpoint instead, with the results up to it.
     #[arg(long, conflicts_with = "paths")]
     pub checkpoint: bool,
     /// Fetch both results and checkpoints, and then delete them from the cluster's store.

@@ -15,6 +15,7 @@ const EXAMPLES: &str = "Example:
   clusterctl run --priority 10 -- ./hotfix.sh
   clusterctl run --job report -e DAY=2020-01-31
   clusterctl run --job extract --with-dependents
+  clusterctl run --job train --resume
 
 A small job: {\"id\": \"report\", \"run\": {\"cpus\": 1, \"mem\": 128, \"disk\": 0, \"cmd\": \"date\"}}
 

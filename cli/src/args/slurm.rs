@@ -4,16 +4,16 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::{Parser, Subcommand};
-use slurm::options::SubmitOptions;
 use slurm::reports::{Sacct, Squeue};
 use slurm::rows::RowFilter;
+use slurm::sinfo::Sinfo;
 use slurm::values::SlurmId;
 
-pub const SLURM_COMMANDS: [&str; 6] = ["sbatch", "srun", "squeue", "sacct", "scancel", "scontrol"];
+pub const SLURM_COMMANDS: [&str; 7] = ["sbatch", "srun", "squeue", "sacct", "scancel", "scontrol", "sinfo"];
 
 #[derive(Debug, Subcommand)]
 pub enum SlurmVerb {
-    /// Create sbatch, srun, squeue, sacct, scancel and scontrol as links to this program.
+    /// Create sbatch, srun, squeue, sacct, scancel, scontrol and sinfo as links to this program.
     #[command(after_help = "Example:\n  clusterctl slurm link ~/bin")]
     Link {
         /// Directory for the links, which belongs in your PATH.
@@ -28,15 +28,18 @@ pub enum SlurmVerb {
     },
     /// Run the script of a job, as its task.
     #[command(hide = true)]
-    Supervise,
+    Supervise {
+        /// Makes the program of 0.5 fail, which knows one task only.
+        #[arg(long)]
+        steps: bool,
+    },
 }
 
-/// These have a parser of their own, since their options clash with the global ones.
+/// These have a parser of their own, since their options clash with the global ones. `libs/slurm` reads those of `sbatch` and `srun`.
 #[derive(Debug, Parser)]
 #[command(multicall = true)]
 pub enum SlurmCommand {
-    Sbatch(SubmitOptions),
-    Srun(SubmitOptions),
+    Sinfo(Sinfo),
     Squeue(Squeue),
     Sacct(Sacct),
     /// Cancels jobs, or indexes of arrays.
@@ -46,13 +49,45 @@ pub enum SlurmCommand {
         ids: Vec<SlurmId>,
         #[command(flatten)]
         filter: RowFilter,
+        /// Send this signal to the commands of srun instead: HUP, INT, QUIT, USR1, USR2 or TERM. KILL cancels.
+        #[arg(short, long)]
+        signal: Option<String>,
+        /// Send it only to the script.
+        #[arg(short, long)]
+        batch: bool,
+        /// Send it to the script and all that it has started.
+        #[arg(short, long)]
+        full: bool,
+        /// Don't warn of unknown ids.
+        #[arg(short = 'Q', long)]
+        quiet: bool,
     },
-    /// Returns running jobs to the queue.
+    /// Shows and requeues jobs.
     Scontrol {
-        #[arg(value_parser = ["requeue"])]
-        action: String,
+        #[command(subcommand)]
+        action: ControlAction,
+        /// Print each job on one line.
+        #[arg(short, long, global = true)]
+        oneliner: bool,
+        /// Has no effect.
+        #[arg(short, long, global = true, action = clap::ArgAction::Count)]
+        details: u8,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ControlAction {
+    /// Return running jobs to the queue.
+    Requeue {
         #[arg(required = true, value_delimiter = ',')]
         ids: Vec<SlurmId>,
+    },
+    /// Describe a job, or expand or shorten a list of machines.
+    Show {
+        /// job, hostnames or hostlist.
+        what: String,
+        /// The id or the list.
+        which: Option<String>,
     },
 }
 

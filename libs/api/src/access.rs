@@ -132,6 +132,12 @@ described_objects! {
         /// The shared volumes of other groups that its apps may mount, or `*`. Without a list they may if all host paths are allowed.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub volumes: Option<Vec<String>>,
+        /// Slurm's partitions, such as `gpu=node[1-4]`, `fast=ATTRIBUTE:VALUE` or `all=*`. An added one replaces that of its name, and `NAME=` removes it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub partitions: Option<Vec<String>>,
+        /// The priorities of Slurm's `--qos`, such as `high=10`, likewise.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub qos: Option<Vec<String>>,
         /// The highest `priority` of its apps, pods and jobs.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub max_priority: Option<i32>,

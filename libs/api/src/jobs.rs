@@ -155,6 +155,9 @@ described_objects! {
         /// Extension: the run of a dependency whose success has started it, as `JOB/RUN`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub triggered_by: Option<String>,
+        /// Extension: the runs that it still waits for, as `JOB/RUN`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub awaits: Vec<String>,
         /// Extension: the name of the token that has started it, or has saved the job if that started by itself.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub submitter: Option<String>,
@@ -184,6 +187,27 @@ described_objects! {
         /// Variables for all its tasks, in place of any that have the same names.
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         pub env: BTreeMap<String, String>,
+        /// Takes over the checkpoints of the job's latest run that has any, and continues from the `latest` or the `previous` ones.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub resume: Option<String>,
+        /// It waits for all of these. If one can no longer come true, it is stopped.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub after: Vec<AwaitedRunInfo>,
+        /// One of `after` is enough.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        pub after_any: bool,
+    }
+
+    /// Another run that a run waits for.
+    #[schemars(inline)]
+    pub struct AwaitedRunInfo {
+        /// `JOB/RUN`.
+        pub run: String,
+        #[schemars(extend("enum" = ["START", "END", "SUCCESS", "FAILURE"]))]
+        pub until: Keyword,
+        /// Only this index of an array counts.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub index: Option<u32>,
     }
 
     /// A task of a run.

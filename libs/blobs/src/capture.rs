@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fs_tree::handle::{is_gone, look_at, naming, reflink, sync_file_system};
-use listing::Listing;
 pub use listing::{CapturedEntry, CapturedKind};
+use listing::{Listing, PathFilter};
 use staged::StagedFile;
 #[cfg(target_os = "linux")]
 use watch::Watch;
@@ -137,8 +137,18 @@ pub struct Capture {
 impl Capture {
     /// Lists `source`. `staging` is an empty directory on its file system. Files that the baseline has are not copied.
     pub fn new(source: &Path, staging: &Path, baseline: Option<Arc<Baseline>>) -> io::Result<Self> {
+        Self::of_part(source, staging, baseline, |_| true)
+    }
+
+    /// Like [`Self::new`], without the paths that `is_wanted` rejects and all below them.
+    pub fn of_part(
+        source: &Path,
+        staging: &Path,
+        baseline: Option<Arc<Baseline>>,
+        is_wanted: impl Fn(&Path) -> bool + Send + Sync + 'static,
+    ) -> io::Result<Self> {
         let (mut count, mut linked, known) = (0, HashSet::new(), baseline.clone());
-        Self::begin(source, staging, baseline, |entry| {
+        Self::begin(source, staging, baseline, PathFilter(Box::new(is_wanted)), |entry| {
             count += 1;
             check_count(count).map_err(naming(source, Path::new("")))?;
             // A tree has the content under the first name of a file.
@@ -152,18 +162,19 @@ impl Capture {
 
     /// Like [`Self::new`], for any number of files, and for a reader who takes [`Self::resting_files`] before the passes.
     pub fn in_place(source: &Path, staging: &Path) -> io::Result<Self> {
-        Self::begin(source, staging, None, |_| Ok(true))
+        Self::begin(source, staging, None, PathFilter(Box::new(|_| true)), |_| Ok(true))
     }
 
     fn begin(
         source: &Path,
         staging: &Path,
         baseline: Option<Arc<Baseline>>,
+        filter: PathFilter,
         is_kept: impl FnMut(&CapturedEntry) -> io::Result<bool>,
     ) -> io::Result<Self> {
         Ok(Self {
             has_reflinks: reflink(&tempfile::tempfile_in(staging)?, &tempfile::tempfile_in(staging)?).is_ok(),
-            listing: Listing::new(source, staging.join("listing"), is_kept)?,
+            listing: Listing::new(source, staging.join("listing"), filter, is_kept)?,
             staging: staging.to_owned(),
             baseline,
             staged: HashMap::new(),

@@ -185,6 +185,21 @@ impl Tree {
         Self::new(entries)?.with_extras(extras)
     }
 
+    /// Returns an exact tree as files of another owner, without whatever grants privileges. The root is left as it is found.
+    pub fn given_to(&self, owner: crate::FileOwner, mode: impl Fn(u32) -> u32) -> Self {
+        let mut tree = self.clone();
+        for entry in &mut tree.entries {
+            entry.mode = mode(entry.mode & 0o1777);
+            entry.stamp = entry.stamp.map(|stamp| FileStamp { uid: owner.uid, gid: owner.gid, ..stamp });
+        }
+        tree.entries[0].stamp = None;
+        tree.extras.remove(Path::new(""));
+        tree.extras
+            .values_mut()
+            .for_each(|extras| extras.xattrs.retain(|name, _| name.starts_with(b"user.")));
+        tree
+    }
+
     fn is_consistent(&self, entry: &TreeEntry) -> bool {
         match &entry.kind {
             TreeEntryKind::Directory | TreeEntryKind::Symlink { .. } => true,

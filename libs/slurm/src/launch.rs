@@ -9,6 +9,8 @@ use crate::values::WarningSignal;
 
 /// The variable with the JSON of a [`ScriptLaunch`]. Like any variable, it is hidden from those who may only view the job.
 pub const LAUNCH_VARIABLE: &str = "GANTRY_SLURM_LAUNCH";
+/// The variable with the GPUs of a task.
+pub const GPUS_VARIABLE: &str = "CUDA_VISIBLE_DEVICES";
 /// The exit code with which a task asks to be requeued.
 pub const REQUEUE_CODE: u8 = 213;
 /// Time from SIGTERM to SIGKILL.
@@ -28,6 +30,9 @@ pub struct ScriptLaunch {
     pub indexes: Option<ArrayIndexes>,
     pub limit_seconds: Option<u32>,
     pub warning: Option<WarningSignal>,
+    pub input: Option<String>,
+    /// What the machines of the job show each other.
+    pub secret: String,
 }
 
 /// The patterns of `--output` and `--error`, and `--open-mode`.
@@ -61,7 +66,7 @@ impl ScriptLaunch {
                 .with_context(|| format!("{name} is not set"))
         };
         let mut all = task.clone();
-        all.remove(LAUNCH_VARIABLE);
+        all.retain(|name, _| name != LAUNCH_VARIABLE && !name.starts_with("PORT"));
         all.extend(self.variables.clone());
         let mut set = |name: &str, value: u64| all.insert(format!("SLURM_{name}"), value.to_string());
         let mut id = number(NUMBER_VARIABLE)?;
@@ -81,11 +86,18 @@ impl ScriptLaunch {
         }
         for (names, value) in [
             ("JOB_ID JOBID", id),
-            ("NTASKS NPROCS JOB_NUM_NODES NNODES TASKS_PER_NODE", 1),
-            ("NODEID PROCID LOCALID", 0),
+            ("JOB_NUM_NODES NNODES TASKS_PER_NODE", 1),
+            ("NODEID PROCID LOCALID GTIDS", 0),
         ] {
-            names.split(' ').for_each(|name| _ = set(name, value));
+            names
+                .split(' ')
+                .for_each(|name| _ = all.entry(format!("SLURM_{name}")).or_insert(value.to_string()));
         }
+        // CUDA numbers the GPUs that a task sees from 0.
+        let gpus = all.get("SLURM_GPUS_ON_NODE").and_then(|count| count.parse::<u16>().ok());
+        all.extend(gpus.map(|count| {
+            ("SLURM_JOB_GPUS".to_owned(), Vec::from_iter((0..count).map(|n| n.to_string())).join(","))
+        }));
         let host = task.get("HOST").cloned().unwrap_or_default();
         all.extend(
             ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "SLURMD_NODENAME"]
@@ -108,16 +120,20 @@ pub fn file_name(pattern: &str, job: &Variables) -> anyhow::Result<String> {
         };
         name += before;
         name += &match letters.next() {
+            Some('J') if let Some(step) = get("STEP_ID") => format!("{}.{step}", padded(get("JOB_ID"))),
+            Some('s') => padded(get("STEP_ID").or(Some("batch"))),
             Some('j' | 'J') => padded(get("JOB_ID")),
             Some('A') => padded(get("ARRAY_JOB_ID").or(get("JOB_ID"))),
             // Slurm's number for no index.
             Some('a') => padded(get("ARRAY_TASK_ID").or(Some("4294967294"))),
-            Some('n' | 't') => padded(Some("0")),
+            Some('n') => padded(get("NODEID").or(Some("0"))),
+            Some('t') => padded(get("PROCID").or(Some("0"))),
             Some('x') => get("JOB_NAME").unwrap_or_default().to_owned(),
             Some('u') => get("JOB_USER").unwrap_or_default().to_owned(),
-            Some('N') => get("NODELIST").unwrap_or_default().to_owned(),
+            Some('N') => job.get("SLURMD_NODENAME").cloned().unwrap_or_default(),
             Some('%') => "%".to_owned(),
-            _ => anyhow::bail!("{pattern}: only %j, %J, %A, %a, %n, %t, %x, %u, %N and %% are supported"),
+            // Slurm leaves these as they are.
+            other => format!("%{digits}{}", String::from_iter(other)),
         };
         rest = letters.as_str();
     }

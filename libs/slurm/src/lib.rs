@@ -1,14 +1,21 @@
 //! Translates Slurm's commands, so that masters and agents know nothing of them. Pure.
 //!
-//! [`options`] reads a submission, and [`submission`] makes it a job whose task follows a [`launch`]. In the other direction, runs
-//! become [`rows`], which [`reports`] prints.
+//! [`options`] reads a submission, and [`submission`] makes it a job for the machines of a [`site`]. Its tasks follow a [`launch`], and
+//! each `srun` in it is a [`step`]. In the other direction, runs become [`rows`], which [`reports`] prints.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+pub mod dependency;
+pub mod hosts;
 pub mod launch;
 pub mod options;
+mod other_options;
 pub mod reports;
 pub mod rows;
+mod shape;
+pub mod sinfo;
+pub mod site;
+pub mod step;
 pub mod submission;
 #[cfg(test)]
 mod tests;

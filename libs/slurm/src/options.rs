@@ -1,49 +1,118 @@
-//! The options of `sbatch` and `srun`. What is not listed here is rejected, since ignoring it could give wrong results.
+//! The options of `sbatch` and `srun`. What is listed neither here nor in `other_options` is rejected.
 
 use anyhow::Context;
-use clap::{Arg, Parser};
+use clap::Parser;
+use clap::error::{ContextKind, ErrorKind};
 use spec::job::JobArray;
 
 use crate::Variables;
+pub use crate::other_options::GivenOptions;
 use crate::values::{self, WarningSignal};
 
-/// Options that change nothing about how a job runs.
-const BOOKKEEPING: [&str; 5] = ["account", "comment", "wckey", "mail-type", "mail-user"];
+/// More unknown options are not looked for.
+const UNKNOWN_MAX: usize = 32;
 
-/// The options that `SBATCH_` variables stand for. The last ones are here to be rejected.
+/// The options that `SBATCH_` variables stand for.
 const OF_VARIABLES: &str = "partition time job-name mem mem-per-cpu gres gpus gpus-per-node output error open-mode export signal array \
-                            requeue no-requeue wait constraint exclusive reservation qos";
+                            requeue no-requeue wait constraint exclusive reservation qos account";
 
-/// Runs a job of one task on a Gantry cluster. Other options of Slurm are rejected.
+/// Runs a job on a Gantry cluster. Other options of Slurm are rejected.
 #[derive(Clone, Debug, Default, PartialEq, Parser)]
-#[command(args_override_self = true, args = BOOKKEEPING.map(|name| {
-    Arg::new(name).long(name).short((name == "account").then_some('A')).help("Ignored")
-}))]
+#[command(args_override_self = true, infer_long_args = true, about = "Runs a job on a Gantry cluster", long_about = None)]
 pub struct SubmitOptions {
+    /// It comes first, since the other fields take their values away.
+    #[command(flatten)]
+    pub given: GivenOptions,
     /// Name in lists.
-    #[arg(short = 'J', long)]
+    #[arg(short = 'J', long, alias = "job")]
     pub job_name: Option<String>,
-    /// The job's group; by default that of your token.
+    /// Partitions that sinfo lists, separated by commas.
     #[arg(short, long)]
     pub partition: Option<String>,
-    /// CPUs; 1 by default.
+    /// CPUs of each task; 1 by default.
     #[arg(short, long)]
     pub cpus_per_task: Option<std::num::NonZeroU32>,
-    /// Memory.
+    /// Memory on each machine; 0 is all of it.
     #[arg(long, value_parser = values::mebibytes, overrides_with = "mem_per_cpu")]
     pub mem: Option<u32>,
     /// Memory for each CPU; 1G by default.
     #[arg(long, value_parser = values::mebibytes)]
     pub mem_per_cpu: Option<u32>,
-    /// Number of GPUs.
-    #[arg(short = 'G', long, visible_aliases = ["gpus-per-node", "gpus-per-task"], overrides_with = "gres")]
+    /// Memory for each GPU.
+    #[arg(long, value_parser = values::mebibytes, overrides_with_all = ["mem", "mem_per_cpu"])]
+    pub mem_per_gpu: Option<u32>,
+    /// CPUs for each GPU.
+    #[arg(long, value_parser = values::count)]
+    pub cpus_per_gpu: Option<u32>,
+    /// Least CPUs on each machine.
+    #[arg(long, value_parser = values::count)]
+    pub mincpus: Option<u32>,
+    /// GPUs of the whole job, as COUNT or TYPE:COUNT.
+    #[arg(short = 'G', long, value_parser = values::gpus)]
     pub gpus: Option<u32>,
-    /// The same, as gpu:COUNT.
+    /// GPUs on each machine, likewise.
+    #[arg(long, value_parser = values::gpus)]
+    pub gpus_per_node: Option<u32>,
+    /// GPUs of each task, likewise.
+    #[arg(long, value_parser = values::gpus)]
+    pub gpus_per_task: Option<u32>,
+    /// GPUs on each machine, as gpu:COUNT or gpu:TYPE:COUNT.
     #[arg(long, value_parser = values::gres)]
     pub gres: Option<u32>,
-    /// Must be 1.
-    #[arg(short, long, visible_short_alias = 'N', visible_aliases = ["nodes", "ntasks-per-node"], value_parser = values::one)]
+    /// Number of tasks that srun starts; by default one on each machine.
+    #[arg(short, long, alias = "tasks", value_parser = values::count)]
     pub ntasks: Option<u32>,
+    /// Number of machines; by default as few as the tasks need.
+    #[arg(short = 'N', long, value_parser = values::node_range)]
+    pub nodes: Option<(u32, u32)>,
+    /// Tasks on each machine.
+    #[arg(long, alias = "tasks-per-node", value_parser = values::count)]
+    pub ntasks_per_node: Option<u32>,
+    /// Tasks for each GPU.
+    #[arg(long, value_parser = values::count)]
+    pub ntasks_per_gpu: Option<u32>,
+    /// Let the tasks on a machine share the CPUs of one.
+    #[arg(short = 'O', long)]
+    pub overcommit: bool,
+    /// Take all CPUs of each machine.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "", value_name = "SCOPE")]
+    pub exclusive: Option<String>,
+    /// Values of agents' attributes, such as a100|h100.
+    #[arg(short = 'C', long)]
+    pub constraint: Option<String>,
+    /// A name that the administrator has given a priority.
+    #[arg(short, long)]
+    pub qos: Option<String>,
+    /// Wait for other jobs: after, afterany, afterok or afternotok with :ID, or singleton.
+    #[arg(short, long)]
+    pub dependency: Option<String>,
+    /// File for standard input. For srun also all, none or the number of a task.
+    #[arg(short, long)]
+    pub input: Option<String>,
+    /// Print no notes, and no id.
+    #[arg(short = 'Q', long)]
+    pub quiet: bool,
+    /// srun: begin each line with the number of its task.
+    #[arg(short, long)]
+    pub label: bool,
+    /// srun: end all tasks when one fails.
+    #[arg(short = 'K', long, num_args = 0..=1, require_equals = true, default_missing_value = "1", value_name = "0|1")]
+    pub kill_on_bad_exit: Option<u8>,
+    /// srun: end all tasks this many seconds after the first. It is spelled --wait there.
+    #[arg(long, hide = true)]
+    pub linger: Option<u32>,
+    /// srun: don't wait for the CPUs of other steps.
+    #[arg(long)]
+    pub overlap: bool,
+    /// srun: begin with this machine of the job, counted from 0.
+    #[arg(short, long)]
+    pub relative: Option<usize>,
+    /// srun: the command is a file with a command for each task.
+    #[arg(long)]
+    pub multi_prog: bool,
+    /// srun: must be the job that it runs in.
+    #[arg(long)]
+    pub jobid: Option<String>,
     /// Time limit; none by default.
     #[arg(short, long, value_parser = values::time_limit)]
     pub time: Option<u32>,
@@ -53,7 +122,7 @@ pub struct SubmitOptions {
     /// Indexes, such as 0-99%8.
     #[arg(short, long, value_parser = values::array)]
     pub array: Option<JobArray>,
-    /// The one machine to run on.
+    /// The machines to run on.
     #[arg(short = 'w', long)]
     pub nodelist: Option<String>,
     /// Machines to avoid, separated by commas.
@@ -62,7 +131,7 @@ pub struct SubmitOptions {
     /// Working directory.
     #[arg(short = 'D', long)]
     pub chdir: Option<String>,
-    /// File for standard output, with %j, %A, %a, %x, %u, %N, %n and %t.
+    /// File for standard output, with %j, %A, %a, %x, %u, %N, %n, %s and %t.
     #[arg(short, long)]
     pub output: Option<String>,
     /// File for standard error; by default the same.
@@ -117,7 +186,8 @@ impl SubmitOptions {
             words.extend(shell_words::split(line).with_context(|| format!("#SBATCH{line}"))?);
         }
         // Such a word would turn all later options into arguments of the script.
-        let stray = Self::try_parse_from(&words)?.command;
+        let mut unknown = Vec::new();
+        let stray = Self::without_unknown(&mut words, &mut unknown)?.command;
         if let Some(word) = stray.first().or(words.iter().find(|word| *word == "--")) {
             anyhow::bail!("'{word}' in an #SBATCH line is not an option");
         }
@@ -130,37 +200,98 @@ impl SubmitOptions {
             };
             let value = variables.get(&format!("SBATCH_{}", name.to_uppercase().replace('-', "_")));
             words.extend(value.map(|value| match option {
-                "requeue" | "no-requeue" | "wait" => format!("--{option}"),
+                "requeue" | "no-requeue" | "wait" | "exclusive" => format!("--{option}"),
                 _ => format!("--{option}={value}"),
             }));
         }
-        Ok(Self::try_parse_from(words.iter().chain(arguments))?)
+        words.extend_from_slice(arguments);
+        Self::without_unknown(&mut words, &mut unknown)?.unless_unsupported(unknown)
     }
 
-    /// Checks the options of `srun`. Within a job, its command has all resources of that job.
+    /// Reads a command line of `sbatch` only to find its script, so that all that is wrong can be told at once.
+    pub fn of_sbatch(line: &[String]) -> anyhow::Result<Self> {
+        let mut unknown = Vec::new();
+        let options = Self::without_unknown(&mut line.to_vec(), &mut unknown)?;
+        if unknown.is_empty() { Ok(options) } else { options.unless_unsupported(unknown) }
+    }
+
+    /// Reads a command line of `srun`.
+    pub fn of_srun(line: &[String]) -> anyhow::Result<Self> {
+        let respelled = |word: &String| match word.strip_prefix("--wait").or(word.strip_prefix("-W")) {
+            Some("") => "--linger".to_owned(),
+            Some(seconds) if !seconds.starts_with('-') => {
+                format!("--linger={}", seconds.trim_start_matches('='))
+            }
+            _ if word == "-K0" || word == "-K1" => word.replace('K', "K="),
+            _ => word.clone(),
+        };
+        let mut unknown = Vec::new();
+        let mut options = Self::without_unknown(&mut line.iter().map(respelled).collect(), &mut unknown)?;
+        options.command = line[line.len() - options.command.len()..].to_vec();
+        options.unless_unsupported(unknown)
+    }
+
+    /// Moves each unknown option from `words` to `unknown`, and drops what may be its value.
+    fn without_unknown(words: &mut Vec<String>, unknown: &mut Vec<String>) -> Result<Self, clap::Error> {
+        loop {
+            let error = match Self::try_parse_from(&*words) {
+                Err(error) if error.kind() == ErrorKind::UnknownArgument && unknown.len() < UNKNOWN_MAX => {
+                    error
+                }
+                parsed => return parsed,
+            };
+            let name = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
+            let at = words.iter().position(|word| word.split('=').next() == Some(&name)).ok_or(error)?;
+            if words.remove(at) == name && words.get(at).is_some_and(|next| !next.starts_with('-')) {
+                words.remove(at);
+            }
+            unknown.push(name);
+        }
+    }
+
+    fn unless_unsupported(self, mut names: Vec<String>) -> anyhow::Result<Self> {
+        names.extend(self.given.rejected());
+        let tip = match self.given.get("pty") {
+            Some(_) => "For a terminal: `clusterctl run --tty -- bash`",
+            None => "Ignoring that could change the result; --help lists the options that work",
+        };
+        let message = format!("Gantry does not support {}. {tip}\n", names.join(", "));
+        if names.is_empty() {
+            Ok(self)
+        } else {
+            Err(clap::Error::raw(ErrorKind::UnknownArgument, message).into())
+        }
+    }
+
+    /// Returns the GPUs on each of so many machines with so many tasks.
+    pub(crate) fn gpus_on_each(&self, nodes: u32, tasks: u32) -> Option<u32> {
+        let of_tasks = self.gpus_per_task.map(|each| each.saturating_mul(tasks));
+        self.gres.max(self.gpus_per_node).max(self.gpus.map(|all| all.div_ceil(nodes))).max(of_tasks)
+    }
+
+    pub(crate) fn gpu_type(&self) -> Option<&str> {
+        let of_gres = self.given.get("gres").and_then(|list| list.split(',').find_map(values::gpu_item));
+        let others =
+            ["gpus", "gpus_per_node", "gpus_per_task"].into_iter().filter_map(|name| self.given.get(name));
+        others.chain(of_gres).find_map(|text| values::typed_count(text).0)
+    }
+
+    /// Checks the options of `srun`, given the variables of the job that it runs in.
     pub fn check_srun(&self, job: Option<&Variables>) -> anyhow::Result<()> {
         anyhow::ensure!(!self.command.is_empty(), "srun needs a command");
         anyhow::ensure!(
-            self.array.is_none() && !self.wait && !self.requeue,
-            "--array, --wait and --requeue need sbatch"
+            self.array.is_none() && self.dependency.is_none() && !self.wait && !self.requeue,
+            "--array, --dependency and --requeue need sbatch"
         );
-        let Some(job) = job else { return Ok(()) };
-        let is_placed = self.nodelist.is_some() || self.exclude.is_some() || self.partition.is_some();
+        let own = job.and_then(|job| job.get("SLURM_JOB_ID"));
         anyhow::ensure!(
-            !is_placed && self.time.is_none() && self.signal.is_none() && self.mem_per_cpu.is_none(),
-            "within a job, srun takes no --nodelist, --exclude, --partition, --time, --signal or --mem-per-cpu"
+            self.jobid.is_none() || self.jobid.as_ref() == own,
+            "srun cannot enter another job: pass the id from `sacct -o GantryJob` to clusterctl exec"
         );
-        for (asked, name) in [
-            (self.cpus_per_task.map(u32::from), "SLURM_CPUS_ON_NODE"),
-            (self.mem, "SLURM_MEM_PER_NODE"),
-            (self.gpus.or(self.gres), "SLURM_GPUS_ON_NODE"),
-        ] {
-            let held = job.get(name).map_or("0", String::as_str);
-            anyhow::ensure!(
-                asked.is_none_or(|asked| asked.to_string() == held),
-                "srun gets all that its job has: {name} is {held}"
-            );
-        }
+        anyhow::ensure!(
+            job.is_none() || self.signal.is_none(),
+            "within a job, srun takes no --signal: give it to sbatch"
+        );
         Ok(())
     }
 

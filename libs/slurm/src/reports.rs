@@ -1,4 +1,4 @@
-//! The output of `squeue` and `sacct`.
+//! The output of `squeue`, `sacct` and `scontrol show job`.
 
 use anyhow::Context;
 use api::RunSummary;
@@ -6,7 +6,8 @@ use base::time::Timestamp;
 use clap::{Arg, ArgAction, Parser};
 use jiff::tz::Offset;
 
-use crate::rows::{RowFilter, SlurmRow, SlurmState, index_ranges};
+use crate::Variables;
+use crate::rows::{RowFilter, SlurmRow, SlurmState, index_ranges, node_tasks};
 
 /// The present, and the local time zone.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,7 +23,8 @@ impl LocalClock {
         Offset::from_seconds(self.offset_seconds).unwrap_or(Offset::UTC)
     }
 
-    fn show(self, at: Option<Timestamp>, missing: &str) -> String {
+    /// Writes a time as Slurm does.
+    pub fn show(self, at: Option<Timestamp>, missing: &str) -> String {
         let local = at.and_then(Timestamp::to_jiff).map(|at| self.offset().to_datetime(at));
         local.map_or_else(|| missing.to_owned(), |at| format!("{at:.0}"))
     }
@@ -60,11 +62,17 @@ const QUEUE_FIELDS: &[(char, &str, Cell)] = &[
     ('L', "TIME_LEFT", |row, clock| {
         duration(limit(row).map(|all| all.saturating_sub(elapsed(row, clock))), true)
     }),
-    ('D', "NODES", |_, _| "1".into()),
-    ('C', "CPUS", |row, _| row.fact("CPUS_ON_NODE")),
+    ('D', "NODES", |row, _| nodes(&row.summary.labels).to_string()),
+    ('C', "CPUS", |row, _| cpus(&row.summary.labels)),
+    ('a', "ACCOUNT", |row, _| or_null(row.fact("JOB_ACCOUNT"))),
+    ('q', "QOS", |row, _| or_null(row.fact("JOB_QOS"))),
+    ('f', "FEATURES", |row, _| or_null(row.fact("JOB_CONSTRAINTS"))),
+    ('Z', "WORK_DIR", |row, _| row.fact("WORK_DIR")),
+    ('E', "DEPENDENCY", |row, _| dependency(row)),
+    ('r', "REASON", |row, _| reason(row).into()),
     ('m', "MIN_MEMORY", |row, _| memory(row)),
     ('N', "NODELIST", |row, _| host(row, "")),
-    ('R', "NODELIST(REASON)", |row, _| host(row, "(None)")),
+    ('R', "NODELIST(REASON)", |row, _| host(row, &format!("({})", reason(row)))),
     ('V', "SUBMIT_TIME", |row, clock| clock.show(Some(row.summary.run.created_at.0), "")),
     ('S', "START_TIME", |row, clock| clock.show(row.task.map(|task| task.started_at.0), "N/A")),
 ];
@@ -75,9 +83,14 @@ const ACCOUNT_FIELDS: &[(&str, i16, Cell)] = &[
     ("JobIDRaw", -12, |row, _| row.number.to_string()),
     ("JobName", 10, |row, _| row.fact("JOB_NAME")),
     ("Partition", 10, |row, _| row.fact("JOB_PARTITION")),
-    ("Account", 10, |_, _| String::new()),
+    ("Account", 10, |row, _| row.fact("JOB_ACCOUNT")),
+    ("QOS", 10, |row, _| row.fact("JOB_QOS")),
+    ("NNodes", 8, |row, _| nodes(&row.summary.labels).to_string()),
+    ("NCPUS", 10, |row, _| cpus(&row.summary.labels)),
+    // Slurm has it only for steps.
+    ("MaxRSS", 10, |_, _| String::new()),
     ("User", 9, |row, _| row.fact("JOB_USER")),
-    ("AllocCPUS", 10, |row, _| row.fact("CPUS_ON_NODE")),
+    ("AllocCPUS", 10, |row, _| cpus(&row.summary.labels)),
     ("ReqMem", 10, |row, _| memory(row)),
     ("State", 10, |row, _| row.state.name(false)),
     ("ExitCode", 8, |row, _| match row.exit_code() {
@@ -109,7 +122,93 @@ fn indexes(row: &SlurmRow) -> String {
 }
 
 fn host(row: &SlurmRow, missing: &str) -> String {
-    row.task.and_then(|task| task.host.as_deref()).unwrap_or(missing).to_owned()
+    match row.task {
+        Some(_) if row.indexes.is_empty() => {
+            crate::hosts::compress(node_tasks(row.summary).iter().filter_map(|task| task.host.as_deref()))
+        }
+        task => task.and_then(|task| task.host.as_deref()).unwrap_or(missing).to_owned(),
+    }
+}
+
+fn nodes(job: &Variables) -> u64 {
+    job.get("SLURM_JOB_NUM_NODES").and_then(|count| count.parse().ok()).unwrap_or(1)
+}
+
+fn cpus(job: &Variables) -> String {
+    nodes(job)
+        .saturating_mul(job.get("SLURM_CPUS_ON_NODE").and_then(|count| count.parse().ok()).unwrap_or(0))
+        .to_string()
+}
+
+fn or_null(text: String) -> String {
+    if text.is_empty() { "(null)".into() } else { text }
+}
+
+fn reason(row: &SlurmRow) -> &'static str {
+    match row.state {
+        _ if row.summary.run.awaits.is_empty() => "None",
+        SlurmState::Pending => "Dependency",
+        _ => "DependencyNeverSatisfied",
+    }
+}
+
+fn dependency(row: &SlurmRow) -> String {
+    if row.summary.run.awaits.is_empty() {
+        "(null)".into()
+    } else {
+        row.fact("JOB_DEPENDENCY") + "(unfulfilled)"
+    }
+}
+
+/// Describes a job as `scontrol show job` does. Within the job there is no `row`, and `job` has its variables.
+pub fn job_details(job: &Variables, row: Option<&SlurmRow>, clock: LocalClock) -> String {
+    let mut job = job.clone();
+    if let Some(row) = row {
+        let index = row.indexes.first().map(|index| ("ARRAY_TASK_ID", index.to_string()));
+        let first = row.summary.run.number.unwrap_or(0).to_string();
+        let facts =
+            [("JOB_ID", row.number.to_string()), ("ARRAY_JOB_ID", first), ("JOB_NODELIST", host(row, ""))];
+        job.extend(facts.into_iter().chain(index).map(|(name, value)| (format!("SLURM_{name}"), value)));
+        job.extend(
+            row.task.and_then(|task| task.host.clone()).map(|host| ("SLURMD_NODENAME".to_owned(), host)),
+        );
+    }
+    let get = |name: &str| job.get(&format!("SLURM_{name}")).cloned();
+    let fact = |name: &str| or_null(get(name).unwrap_or_default());
+    let file = |name: &str| {
+        let name =
+            get(name).or(get("STDOUT")).and_then(|pattern| crate::launch::file_name(&pattern, &job).ok());
+        name.map(|name| std::path::Path::new(&fact("WORK_DIR")).join(name).display().to_string())
+            .unwrap_or_default()
+    };
+    let state = row.map_or("RUNNING Reason=None Dependency=(null)".to_owned(), |row| {
+        let (code, time) = (row.exit_code(), duration(Some(elapsed(row, clock)), false));
+        format!(
+            "{} Reason={} Dependency={}\n   ExitCode={code}:0 RunTime={time}",
+            row.state.name(false),
+            reason(row),
+            dependency(row)
+        )
+    });
+    let tasks = get("NTASKS").unwrap_or(nodes(&job).to_string());
+    let lines = [
+        format!("JobId={} JobName={}", fact("JOB_ID"), fact("JOB_NAME")),
+        format!("UserId={} Account={} QOS={}", fact("JOB_USER"), fact("JOB_ACCOUNT"), fact("JOB_QOS")),
+        format!("JobState={state}"),
+        format!("Partition={} TimeLimit={}", fact("JOB_PARTITION"), fact("TIME_LIMIT")),
+        format!("NodeList={}", fact("JOB_NODELIST")),
+        format!(
+            "NumNodes={} NumCPUs={} NumTasks={tasks} MinMemoryNode={}M",
+            nodes(&job),
+            cpus(&job),
+            fact("MEM_PER_NODE")
+        ),
+        format!("Command={}", fact("COMMAND")),
+        format!("WorkDir={}", fact("WORK_DIR")),
+        format!("StdErr={}", file("STDERR")),
+        format!("StdOut={}\n", file("STDOUT")),
+    ];
+    lines.join("\n   ")
 }
 
 fn memory(row: &SlurmRow) -> String {
@@ -162,12 +261,15 @@ pub struct Squeue {
     /// Which jobs are listed.
     #[command(flatten)]
     pub filter: RowFilter,
-    /// Fields: %i %A %F %K %P %j %u %t %T %M %l %L %D %C %m %N %R %V %S.
+    /// Fields: %i %A %F %K %P %j %u %t %T %M %l %L %D %C %m %N %R %V %S %a %q %f %r %E %Z.
     #[arg(short = 'o', long, default_value = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R")]
     format: String,
     /// Print no heading.
     #[arg(short = 'h', long)]
     noheader: bool,
+    /// Add the time limit, and spell out the state.
+    #[arg(short, long, overrides_with = "format")]
+    long: bool,
     /// Print a line for each waiting index.
     #[arg(short = 'r', long)]
     array: bool,
@@ -186,23 +288,38 @@ impl Squeue {
         if !self.array {
             merge_pending(&mut rows);
         }
-        let mut parts = self.format.split('%');
-        let mut lines = vec![parts.next().unwrap_or_default().to_owned(); rows.len() + 1];
-        for part in parts {
-            let (width, rest) =
-                part.split_at(part.find(|c: char| c != '.' && !c.is_ascii_digit()).unwrap_or(0));
-            let width = width.trim_start_matches('.').parse().unwrap_or(0)
-                * if width.starts_with('.') { 1 } else { -1 };
-            let field = QUEUE_FIELDS.iter().find(|(letter, ..)| rest.starts_with(*letter) && rest != "all");
-            let (_, heading, cell) = field.with_context(|| format!("the field %{part} is not supported"))?;
-            let cells = std::iter::once((*heading).to_owned()).chain(rows.iter().map(|row| cell(row, clock)));
-            lines
-                .iter_mut()
-                .zip(cells)
-                .for_each(|(line, text)| *line += &(fitted(&text, width, "") + &rest[1..]));
+        let format = if self.long { "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R" } else { &self.format };
+        let mut lines = formatted(format, rows.len(), |letter| {
+            let (_, heading, cell) = QUEUE_FIELDS.iter().find(|field| field.0 == letter)?;
+            Some((*heading, rows.iter().map(|row| cell(row, clock)).collect()))
+        })?;
+        if self.long && !self.noheader {
+            let now = clock.offset().to_datetime(clock.now.to_jiff().unwrap_or_default());
+            lines.insert(0, now.strftime("%a %b %d %T %Y").to_string());
         }
         Ok(lines.split_off(self.noheader.into()))
     }
+}
+
+/// Fills in a format such as `%.9P %R`. `column` returns the heading and the cells of a letter.
+pub(crate) fn formatted(
+    format: &str,
+    rows: usize,
+    column: impl Fn(char) -> Option<(&'static str, Vec<String>)>,
+) -> anyhow::Result<Vec<String>> {
+    let mut parts = format.split('%');
+    let mut lines = vec![parts.next().unwrap_or_default().to_owned(); rows + 1];
+    for part in parts {
+        let (width, rest) = part.split_at(part.find(|c: char| c != '.' && !c.is_ascii_digit()).unwrap_or(0));
+        let width =
+            width.trim_start_matches('.').parse().unwrap_or(0) * if width.starts_with('.') { 1 } else { -1 };
+        let found = rest.chars().next().filter(|_| rest != "all").and_then(&column);
+        let (heading, cells) = found.with_context(|| format!("the field %{part} is not supported"))?;
+        for (line, text) in lines.iter_mut().zip([heading.to_owned()].into_iter().chain(cells)) {
+            *line += &(fitted(&text, width, "") + &rest[1..]);
+        }
+    }
+    Ok(lines)
 }
 
 /// Lists the jobs of sbatch and srun until a day after their end.

@@ -90,7 +90,9 @@ pub fn rows_of(summary: &RunSummary) -> Vec<SlurmRow<'_>> {
     };
     let Some(indexes) = run.array.as_ref().and_then(|array| array.indexes.parse::<ArrayIndexes>().ok())
     else {
-        return vec![row(number, Vec::new(), &*run.status, run.tasks.last())];
+        let tasks = node_tasks(summary);
+        let ended_it = tasks.iter().find(|task| task.cause.is_some() && run.completed_at.is_some());
+        return vec![row(number, Vec::new(), &*run.status, ended_it.or(tasks.first()).copied())];
     };
     let tasks: BTreeMap<_, _> =
         run.tasks.iter().filter_map(|task| Some((task.instance.as_deref()?, task))).collect();
@@ -106,6 +108,14 @@ pub fn rows_of(summary: &RunSummary) -> Vec<SlurmRow<'_>> {
         row(number + 1 + u64::from(position), vec![index], status, task)
     };
     (0..indexes.count()).map(of_position).collect()
+}
+
+/// Returns the latest task on each machine of a run that is no array. The first one has the script.
+pub(crate) fn node_tasks(summary: &RunSummary) -> Vec<&RunTaskInfo> {
+    let latest = BTreeMap::from_iter(summary.run.tasks.iter().map(|task| (&task.instance, task)));
+    let mut tasks = Vec::from_iter(latest.into_values());
+    tasks.sort_by_key(|task| task.host.as_deref().map(crate::hosts::sort_key));
+    tasks
 }
 
 /// Writes ascending indexes as ranges.
@@ -156,7 +166,7 @@ pub struct RowFilter {
     /// Only jobs with these names.
     #[arg(short, long, alias = "jobname", value_delimiter = ',')]
     name: Vec<String>,
-    /// Only jobs of these groups.
+    /// Only jobs of these partitions.
     #[arg(short, long, value_delimiter = ',')]
     partition: Vec<String>,
     /// Only jobs in these states.

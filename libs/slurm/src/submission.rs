@@ -1,22 +1,25 @@
 //! Turns the options of a submission into a temporary job with numbered runs.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use api::AgentDetails;
 use base::ids::{GroupId, JobId};
-use base::limits::NOTICE_SECONDS_MAX;
+use base::limits::{NOTICE_SECONDS_MAX, PATTERN_TEXT_BYTES_MAX};
 use spec::app::EnvValue;
 use spec::job::{Job, JobConstraint, JobOperator, NUMBERED_LABEL, Notice, NoticeSignal, TEMPORARY_LABEL};
 
 use crate::Variables;
-use crate::launch::{
-    GRACE_SECONDS, LAUNCH_VARIABLE, OutputFiles, REQUEUE_CODE, ScriptLaunch, file_name, is_of_job,
-};
+use crate::launch::{GRACE_SECONDS, LAUNCH_VARIABLE, OutputFiles, REQUEUE_CODE, ScriptLaunch, is_of_job};
 use crate::options::SubmitOptions;
+use crate::shape::{Shape, allowed};
+use crate::site::{DEFAULT_PARTITION, Site};
+use crate::values::gpu_item;
 
-/// The partition of the root group.
-pub(crate) const ROOT_PARTITION: &str = "default";
+/// The machines of a job meet at one of these ports, which are above those that Linux gives to connections. All reserve it, so no
+/// two of them are the same agent.
+const MEETING_PORTS: std::ops::Range<u64> = 61_000..65_536;
 /// Linux passes no variable of 128 KiB to a program.
 const LAUNCH_BYTES_MAX: usize = 127 << 10;
 /// The label and variable that a job has if it must not start again.
@@ -39,20 +42,98 @@ pub struct SubmitOrigin {
     pub nonce: u64,
 }
 
-/// Returns the job of a script, or without one that of `srun`.
+/// Returns the job of a script, or without one that of `srun`, for a cluster of which nothing is known.
 pub fn job_of(options: &SubmitOptions, script: Option<String>, origin: &SubmitOrigin) -> anyhow::Result<Job> {
-    let own = origin.group.trim_matches('/').replace('/', ".");
-    let partition = options.partition.as_deref().filter(|name| *name != ROOT_PARTITION).unwrap_or(&own);
-    let id = JobId::parse(format!("{partition}.slurm-{:016x}", origin.nonce).trim_start_matches('.')).ok();
-    let group = GroupId::parse_pattern(&origin.group)?;
-    let id = id.filter(|id| group.contains(&id.path()));
-    let id = id.with_context(|| {
-        format!("invalid partition {partition}: partitions are groups, and yours is {group}")
-    })?;
+    job_at(&Site::default(), options, script, origin, "", &mut Vec::new())
+}
 
-    let cpus = options.cpus_per_task.map_or(1, u32::from);
-    let mem = options.mem.unwrap_or(options.mem_per_cpu.unwrap_or(1024).saturating_mul(cpus)).max(32);
-    let gpus = options.gpus.or(options.gres).unwrap_or(0);
+/// Returns the id of a job and its partitions. A partition that is the name of a group puts the job there.
+fn id_and_partitions(
+    site: &Site,
+    options: &SubmitOptions,
+    origin: &SubmitOrigin,
+    notes: &mut Vec<String>,
+) -> anyhow::Result<(JobId, Vec<String>)> {
+    let own = origin.group.trim_matches('/').replace('/', ".");
+    let group = GroupId::parse_pattern(&origin.group)?;
+    let id_in = |name: &str| {
+        let id = JobId::parse(format!("{name}.slurm-{:016x}", origin.nonce).trim_start_matches('.'));
+        id.ok().filter(|id| group.contains(&id.path()))
+    };
+    let asked = options.partition.as_deref().filter(|name| *name != DEFAULT_PARTITION);
+    let defined = Vec::from_iter(site.partitions().into_iter().map(|(name, _)| name));
+    let is_subgroup = |name: &str| !group.is_root() && id_in(name).is_some();
+    for name in asked
+        .iter()
+        .flat_map(|list| list.split(','))
+        .filter(|name| !defined.contains(name) && !is_subgroup(name))
+    {
+        ensure!(defined.is_empty(), "invalid partition {name}: this cluster has {}", defined.join(", "));
+        notes.push(format!("no partitions are defined, so {name} stands for all machines"));
+    }
+    let id =
+        asked.filter(|name| defined.is_empty() || is_subgroup(name)).and_then(id_in).or_else(|| id_in(&own));
+    let id = id.with_context(|| format!("--partition must name a group within {group}"))?;
+    let usual = site.default_partition().unwrap_or(if own.is_empty() { DEFAULT_PARTITION } else { &own });
+    Ok((id, asked.unwrap_or(usual).split(',').map(str::to_owned).collect()))
+}
+
+/// Like [`job_of`], for the machines of a site. Those of the job know each other by `secret`. Adds to `notes` what has no effect.
+pub fn job_at(
+    site: &Site,
+    options: &SubmitOptions,
+    script: Option<String>,
+    origin: &SubmitOrigin,
+    secret: &str,
+    notes: &mut Vec<String>,
+) -> anyhow::Result<Job> {
+    let (id, partitions) = id_and_partitions(site, options, origin, notes)?;
+    let mut among = Vec::from_iter(partitions.iter().flat_map(|name| site.machines_of(name)));
+    among.sort_by_key(|agent| &agent.id);
+    among.dedup_by_key(|agent| &agent.id);
+    let mut machines = site.agents.as_ref().map(|all| allowed(options, all, among)).transpose()?;
+    let shape = Shape::of(options, machines.as_mut())?;
+    let Shape { nodes, cpus, mem, gpus, .. } = shape;
+    ensure!(
+        nodes == 1 || options.array.is_none(),
+        "--array cannot be combined with several machines: submit a job for each index"
+    );
+    ensure!(
+        nodes <= base::limits::GANG_HOSTS_MAX,
+        "a job has at most {} machines",
+        base::limits::GANG_HOSTS_MAX
+    );
+    let hosts = BTreeSet::from_iter(machines.iter().flatten().map(|agent| agent.hostname.as_str()));
+    let is_used =
+        |name: &&String| site.machines_of(name).iter().any(|agent| hosts.contains(&*agent.hostname));
+    let partition = partitions.iter().find(is_used).unwrap_or(&partitions[0]);
+
+    let qos = options.qos.as_deref().unwrap_or("normal");
+    let priority = site.priority_of(qos)?;
+    let mut ignored = options.given.tuning();
+    ignored.extend(priority.is_none().then(|| format!("--qos={qos}")));
+    ignored.extend(
+        options
+            .exclusive
+            .iter()
+            .filter(|scope| !scope.is_empty())
+            .map(|scope| format!("--exclusive={scope}")),
+    );
+    let other_gres = options
+        .given
+        .get("gres")
+        .into_iter()
+        .flat_map(|list| list.split(','))
+        .filter(|item| gpu_item(item).is_none());
+    for item in other_gres {
+        ensure!(
+            !item.starts_with("mps") && !item.starts_with("shard"),
+            "--gres={item}: a job takes whole GPUs"
+        );
+        ignored.push(format!("--gres={item}"));
+    }
+    notes.extend((!ignored.is_empty()).then(|| format!("without effect here: {}", ignored.join(", "))));
+
     let requeues = script.is_some() && !options.no_requeue;
     let file = options.command.first().and_then(|path| path.rsplit('/').next());
     let name = options.job_name.as_deref().or(file).unwrap_or(if options.wrap.is_some() {
@@ -60,26 +141,40 @@ pub fn job_of(options: &SubmitOptions, script: Option<String>, origin: &SubmitOr
     } else {
         "sbatch"
     });
-    let facts = [
-        ("SLURM_JOB_NAME", Some(name.to_owned())),
-        ("SLURM_JOB_USER", Some(origin.user.clone())),
-        (
-            "SLURM_JOB_PARTITION",
-            Some(if partition.is_empty() { ROOT_PARTITION } else { partition }.to_owned()),
-        ),
-        ("SLURM_SUBMIT_DIR", Some(origin.directory.clone())),
-        ("SLURM_CPUS_ON_NODE", Some(cpus.to_string())),
-        ("SLURM_JOB_CPUS_PER_NODE", Some(cpus.to_string())),
-        ("SLURM_CPUS_PER_TASK", options.cpus_per_task.map(|cpus| cpus.to_string())),
-        ("SLURM_MEM_PER_NODE", Some(mem.to_string())),
-        ("SLURM_GPUS_ON_NODE", (gpus > 0).then(|| gpus.to_string())),
-        ("SLURM_THROTTLE", options.array.as_ref().and_then(|array| Some(array.max_parallel?.to_string()))),
-        (NO_REQUEUE, (!requeues).then(|| "1".to_owned())),
-    ];
-    let facts: Variables =
-        facts.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+    let command =
+        options.command.first().map(|path| Path::new(&origin.directory).join(path).display().to_string());
     let mut launch = launch_of(options, script, origin)?;
+    let throttle = options.array.as_ref().and_then(|array| Some(array.max_parallel?.to_string()));
+    let limit = crate::reports::duration(launch.limit_seconds.map(u64::from), false);
+    let facts = [
+        ("JOB_NAME", Some(name)),
+        ("JOB_USER", Some(&origin.user)),
+        ("JOB_PARTITION", Some(partition)),
+        ("JOB_QOS", Some(qos)),
+        ("JOB_ACCOUNT", options.given.get("account")),
+        ("JOB_CONSTRAINTS", options.constraint.as_deref()),
+        ("JOB_DEPENDENCY", options.dependency.as_deref()),
+        ("GPUS", options.given.get("gpus")),
+        ("GPUS_PER_NODE", options.given.get("gpus_per_node")),
+        ("GPUS_PER_TASK", options.given.get("gpus_per_task")),
+        ("CLUSTER_NAME", options.given.get("clusters").or(Some("gantry"))),
+        ("SUBMIT_DIR", Some(&origin.directory)),
+        ("SUBMIT_HOST", origin.variables.get("SLURM_SUBMIT_HOST").map(String::as_str)),
+        // Slurm has none of the following.
+        ("COMMAND", command.as_deref()),
+        ("WORK_DIR", Some(&launch.directory)),
+        ("STDOUT", launch.files.output.as_deref()),
+        ("STDERR", launch.files.error.as_deref()),
+        ("TIME_LIMIT", Some(&limit)),
+        ("THROTTLE", throttle.as_deref()),
+        ("NO_REQUEUE", (!requeues).then_some("1")),
+    ];
+    let facts =
+        facts.map(|(name, value)| (name, value.map(str::to_owned))).into_iter().chain(shape.facts(options));
+    let facts: Variables =
+        facts.filter_map(|(name, value)| Some((format!("SLURM_{name}"), value?))).collect();
     launch.variables.extend(facts.clone());
+    secret.clone_into(&mut launch.secret);
     let encoded = serde_json::to_string(&launch)?;
     ensure!(
         encoded.len() <= LAUNCH_BYTES_MAX,
@@ -87,15 +182,25 @@ pub fn job_of(options: &SubmitOptions, script: Option<String>, origin: &SubmitOr
         LAUNCH_BYTES_MAX >> 10
     );
 
-    let mut job: Job =
-        serde_json::from_value(serde_json::json!({"id": id, "run": {"cpus": cpus, "mem": mem, "disk": 0}}))?;
+    let mut job: Job = serde_json::from_value(
+        serde_json::json!({"id": id, "run": {"cpus": cpus, "mem": mem.max(32), "disk": 0}}),
+    )?;
     job.description = Some(name.to_owned());
     job.labels = facts;
     job.labels.extend([TEMPORARY_LABEL, NUMBERED_LABEL].map(|label| (label.to_owned(), "true".to_owned())));
     job.array.clone_from(&options.array);
+    job.priority = priority.unwrap_or(0);
+    if nodes > 1 {
+        let port = MEETING_PORTS.start + origin.nonce % (MEETING_PORTS.end - MEETING_PORTS.start);
+        job.roles = serde_json::from_value(
+            serde_json::json!([{"name": "node", "instances": nodes, "portDefinitions": [{"port": port}]}]),
+        )?;
+    }
+    // A supervisor of 0.5 would run one task, and has to fail instead.
+    let since = if nodes > 1 || shape.tasks > Some(1) || launch.input.is_some() { " --steps" } else { "" };
     let run = &mut job.run;
     let program = shell_words::quote(&origin.program);
-    run.cmd = Some(format!("p={program}; [ -x \"$p\" ] || p=clusterctl; exec \"$p\" slurm supervise"));
+    run.cmd = Some(format!("p={program}; [ -x \"$p\" ] || p=clusterctl; exec \"$p\" slurm supervise{since}"));
     run.env.insert(LAUNCH_VARIABLE.to_owned(), EnvValue::Plain(encoded));
     run.gpus = gpus;
     run.max_run_seconds = launch.limit_seconds;
@@ -107,45 +212,43 @@ pub fn job_of(options: &SubmitOptions, script: Option<String>, origin: &SubmitOr
     });
     run.restart.requeue_exit_code = requeues.then_some(REQUEUE_CODE.into());
     run.restart.requeue_interrupted = Some(requeues);
-    let excluded =
-        options.exclude.iter().flat_map(|hosts| hosts.split(',')).map(|host| (JobOperator::Unlike, host));
-    for (operator, host) in excluded.chain(options.nodelist.as_deref().map(|host| (JobOperator::Like, host)))
-    {
-        ensure!(
-            host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)),
-            "{host} is not the name of one machine"
-        );
-        let value = Some(host.replace('.', "\\."));
-        run.placement.constraints.push(JobConstraint { attribute: "hostname".to_owned(), operator, value });
-    }
+    let others = site
+        .agents
+        .iter()
+        .flatten()
+        .map(|agent| agent.hostname.as_str())
+        .filter(|host| !hosts.contains(host));
+    let excluded = crate::hosts::expand(options.exclude.as_deref().unwrap_or_default())?;
+    let others = Vec::from_iter(BTreeSet::from_iter(others.chain(excluded.iter().map(String::as_str))));
+    let named = crate::hosts::expand(options.nodelist.as_deref().unwrap_or_default())?;
+    let hosts =
+        if machines.is_some() { Vec::from_iter(hosts) } else { named.iter().map(String::as_str).collect() };
+    run.placement.constraints =
+        constraints(if others.len() > excluded.len() || !named.is_empty() { &hosts } else { &[] }, &others);
     Ok(job)
 }
 
-/// Fails if the options name an unknown machine, or if the job would wait even in an idle cluster.
-pub fn check_machines(options: &SubmitOptions, job: &Job, agents: &[AgentDetails]) -> anyhow::Result<()> {
-    let excluded: Vec<&str> = options.exclude.iter().flat_map(|hosts| hosts.split(',')).collect();
-    for host in excluded.iter().copied().chain(options.nodelist.as_deref()) {
-        ensure!(
-            agents.iter().any(|agent| agent.hostname == host),
-            "there is no machine {host}: `clusterctl agents` lists their names"
-        );
-    }
-    let run = &job.run;
-    let fits = |AgentDetails { hostname, capacity, .. }: &AgentDetails| {
-        !excluded.contains(&hostname.as_str())
-            && options.nodelist.as_ref().is_none_or(|host| host == hostname)
-            && capacity.cpus >= run.cpus
-            && capacity.mem as f64 >= run.mem
-            && capacity.gpus >= u64::from(run.gpus)
+/// Keeps a job on the `only` machines, or else away from the `others`.
+fn constraints(only: &[&str], others: &[&str]) -> Vec<JobConstraint> {
+    let pattern = |hosts: &[&str]| hosts.join("|").replace('.', "\\.");
+    let constraint = |operator, hosts| JobConstraint {
+        attribute: "hostname".to_owned(),
+        operator,
+        value: Some(pattern(hosts)),
     };
-    ensure!(
-        agents.iter().any(fits),
-        "no machine that the job may use has {} CPUs, {} MiB and {} GPUs: `clusterctl agents` lists their sizes",
-        run.cpus,
-        run.mem,
-        run.gpus
-    );
-    Ok(())
+    if (1..=PATTERN_TEXT_BYTES_MAX).contains(&pattern(only).len()) {
+        return vec![constraint(JobOperator::Like, only)];
+    }
+    let longest = others.iter().map(|host| pattern(&[host]).len() + 1).max().unwrap_or(1);
+    others
+        .chunks((PATTERN_TEXT_BYTES_MAX / longest).max(1))
+        .map(|hosts| constraint(JobOperator::Unlike, hosts))
+        .collect()
+}
+
+/// Fails if the options name an unknown machine, or if their job would wait even in an idle cluster. [`job_at`] checks that too.
+pub fn check_machines(options: &SubmitOptions, _job: &Job, agents: &[AgentDetails]) -> anyhow::Result<()> {
+    Shape::of(options, Some(&mut allowed(options, agents, agents.iter().collect())?)).map(drop)
 }
 
 fn launch_of(
@@ -159,16 +262,34 @@ fn launch_of(
             if options.array.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" }.to_owned()
         });
     }
-    for pattern in files.output.iter().chain(&files.error) {
-        file_name(pattern, &Variables::new())?;
-    }
     let mut own = origin.variables.clone();
     // Colleagues can read a job's variables.
     own.retain(|name, _| !is_of_job(name) && name != "CLUSTERCTL_TOKEN");
     let chdir =
         options.chdir.as_ref().map(|path| Path::new(&origin.directory).join(path).display().to_string());
+    let mut arguments = Vec::new();
+    if script.is_none() {
+        // The job consists of one step.
+        let names = ["output", "error", "open_mode", "input", "kill_on_bad_exit", "linger"].into_iter();
+        let values = names
+            .filter_map(|name| Some(format!("--{}={}", name.replace('_', "-"), options.given.get(name)?)));
+        let flags = [
+            (options.label, "--label"),
+            (options.multi_prog, "--multi-prog"),
+            (options.unbuffered, "-u"),
+            (true, "--"),
+        ];
+        arguments.push("srun".to_owned());
+        arguments.extend(
+            values.chain(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| (*flag).to_owned())),
+        );
+        files = OutputFiles::default();
+    }
+    arguments.extend(options.command.iter().skip(usize::from(script.is_some())).cloned());
     Ok(ScriptLaunch {
-        arguments: options.command.iter().skip(usize::from(script.is_some())).cloned().collect(),
+        arguments,
+        input: options.input.clone().filter(|name| script.is_some() && name != "none"),
+        secret: String::new(),
         script,
         directory: chdir.unwrap_or_else(|| origin.directory.clone()),
         variables: options.exported(&own),

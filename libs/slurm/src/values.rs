@@ -7,6 +7,8 @@ use spec::job::{ArrayIndexes, JobArray, NoticeSignal};
 
 /// Lists have a row for each index.
 const INDEXES_MAX: u32 = 100_000;
+/// `srun` has a connection for each task.
+pub(crate) const TASKS_MAX: u32 = 10_000;
 
 /// Reads `M`, `M:S`, `H:M:S`, `D-H`, `D-H:M` or `D-H:M:S` as seconds.
 pub fn seconds(text: &str) -> Option<u32> {
@@ -42,18 +44,42 @@ pub(crate) fn mebibytes(text: &str) -> Result<u32, &'static str> {
         .parse::<u32>()
         .ok()
         .and_then(|number| (u64::from(number) << shift).div_ceil(1024).try_into().ok());
-    size.filter(|size| *size > 0).ok_or("write the size that the job needs, such as 4G")
+    size.ok_or("write the size that the job needs, such as 4G")
 }
 
-pub(crate) fn one(text: &str) -> Result<u32, &'static str> {
-    matches!(text, "1" | "1-1")
-        .then_some(1)
-        .ok_or("a job has one task on one node; for more, see --instances in `clusterctl run --help`")
+/// Reads `MIN` or `MIN-MAX`.
+pub(crate) fn node_range(text: &str) -> Result<(u32, u32), &'static str> {
+    let (min, max) = text.split_once('-').unwrap_or((text, text));
+    let range = count(min).ok().zip(count(max).ok());
+    range.filter(|(min, max)| min <= max).ok_or("write a number of machines, or a range such as 2-4")
+}
+
+pub(crate) fn count(text: &str) -> Result<u32, String> {
+    text.parse()
+        .ok()
+        .filter(|count| (1..=TASKS_MAX).contains(count))
+        .ok_or_else(|| format!("write a number from 1 to {TASKS_MAX}"))
+}
+
+/// Splits `[TYPE:]COUNT`, or a bare `TYPE`.
+pub(crate) fn typed_count(text: &str) -> (Option<&str>, u32) {
+    let (kind, count) = text.rsplit_once(':').unwrap_or(("", text));
+    let (kind, count) = count.parse().map_or((text, 1), |count| (kind, count));
+    (Some(kind).filter(|kind| !kind.is_empty()), count)
+}
+
+pub(crate) fn gpus(text: &str) -> Result<u32, &'static str> {
+    (!text.contains(',')).then(|| typed_count(text).1).ok_or("a job has GPUs of one type")
+}
+
+/// Returns what follows `gpu:` in an item of `--gres`.
+pub(crate) fn gpu_item(item: &str) -> Option<&str> {
+    item.strip_prefix("gpu:").or((item == "gpu").then_some("1"))
 }
 
 pub(crate) fn gres(text: &str) -> Result<u32, &'static str> {
-    let count = if text == "gpu" { Some("1") } else { text.strip_prefix("gpu:") };
-    count.and_then(|count| count.parse().ok()).ok_or("only gpu:COUNT is supported")
+    let items = Vec::from_iter(text.split(',').filter_map(gpu_item));
+    if items.is_empty() { Ok(0) } else { gpus(&items.join(",")) }
 }
 
 pub(crate) fn array(text: &str) -> anyhow::Result<JobArray> {
@@ -81,7 +107,7 @@ impl FromStr for WarningSignal {
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let (name, seconds) = text.split_once('@').unwrap_or((text, "60"));
         let name = name.to_uppercase();
-        let signal = match name.trim_start_matches("B:").trim_start_matches("SIG") {
+        let signal = match name.trim_start_matches("R:").trim_start_matches("B:").trim_start_matches("SIG") {
             "HUP" | "1" => NoticeSignal::Sighup,
             "INT" | "2" => NoticeSignal::Sigint,
             "QUIT" | "3" => NoticeSignal::Sigquit,

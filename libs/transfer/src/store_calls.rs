@@ -60,6 +60,8 @@ pub enum StoreRequest {
     SaveFailed { task: TaskId, is_checkpoint: bool, reason: String },
     /// Answers with the id of the tree from which a task continues, or with null.
     FindCheckpoint { task: TaskId },
+    /// The same, but only a tree of its own instance, which may have nothing but results. Since 0.6.
+    FindOwnCheckpoint { task: TaskId },
 }
 
 /// A tree with a directory for each of some tasks of one run.
@@ -77,6 +79,9 @@ pub struct SaveRequest {
     pub is_checkpoint: bool,
     /// An earlier tree of results, which it contains and replaces.
     pub extends: Option<TreeId>,
+    /// Whether this checkpoint and the latest may well both be unreadable, so that the previous one has to stay.
+    #[serde(default)]
+    pub is_doubtful: bool,
 }
 
 /// Where a tree is.

@@ -183,6 +183,10 @@ pub enum Mutant {
     ConfuseChannels,
     /// A run gets a number that an index of an earlier array has.
     ReuseRunNumber,
+    /// A run that waits for the success of another one starts after its failure too.
+    FollowFailedRun,
+    /// A new checkpoint displaces the last one that an attempt could read.
+    DropReadableCheckpoint,
     /// A leader resolves alerts before the agents have connected to it.
     ResolveUnseen,
     /// A task is charged only for the day on which it ends.

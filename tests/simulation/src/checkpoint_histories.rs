@@ -35,7 +35,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         let (task, save) = sent[sent.len().saturating_sub(rng.usize(1..4))].clone();
         if !save.files.is_checkpoint {
             with_results.insert(task);
-        } else if task == current {
+        } else if task == current && !cluster.state.store.trees.contains_key(&save.key) {
             checkpoint = Some(save.key.tree);
         }
         cluster.run(Command::Store(StoreCommand::Save(Box::new(save))));

@@ -76,6 +76,8 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::HopefulForecast), 60),
     (SimMutant::Master(MasterMutant::TwoPrimaries), 20),
     (SimMutant::Master(MasterMutant::CountStoppingMembers), 40),
+    (SimMutant::Master(MasterMutant::FollowFailedRun), 40),
+    (SimMutant::Master(MasterMutant::DropReadableCheckpoint), 40),
     (SimMutant::Master(MasterMutant::CloseLastDoor), 20),
     (SimMutant::Master(MasterMutant::PartUnmounted), 20),
     (SimMutant::Master(MasterMutant::MissAppChanges), 20),
@@ -153,6 +155,8 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | HopefulForecast
                 | TwoPrimaries
                 | CountStoppingMembers
+                | FollowFailedRun
+                | DropReadableCheckpoint
                 | CloseLastDoor
                 | PartUnmounted
                 | MissAppChanges

@@ -1,6 +1,7 @@
 //! Results and checkpoints in the store: what is left of a run without its client, its sandboxes or its machine.
 
 mod pytorch;
+mod resuming;
 
 use std::fs;
 use std::path::Path;
@@ -53,9 +54,6 @@ fn a_detached_array_is_collected_without_its_machine_and_within_its_budget() -> 
     ensure!(run(0, "collect other.twice --to both")?.contains("the latest run is other.twice/"));
     assert_eq!([read("both/index-0/out")?, read("both/index-1/out")?], ["first\n", "second\n"]);
     ensure!(fs::metadata(cluster.path("both/index-0/out"))?.modified()? > std::time::UNIX_EPOCH);
-    let crash = "test ! -e c || exit 9; mkdir c; exec 3> c/half; exit 1";
-    let said = run(1, &format!("run --cpus 0.1 --retries 1 --checkpoint c -- ! {crash}"))?;
-    ensure!(said.contains("a checkpoint was not saved"), "{said}");
 
     run(0, "policy set /lab --max-results 1")?;
     run(0, &format!("{start} lab.large -- ! yes | head -c 2000000 > out"))?;
@@ -70,6 +68,9 @@ fn a_detached_array_is_collected_without_its_machine_and_within_its_budget() -> 
     ensure!(cluster.get("/v1/jobs/other.one/results")?["refusal"].is_null());
 
     first.kill()?;
+    for line in ["logs other.one", "logs other.one --tail 1"] {
+        wait_for(line, || Ok(run(0, line)?.contains("said\n")))?;
+    }
     ensure!(run(7, "attach other.one")?.contains("said"));
     run(0, "cp lab.sweep:out copied")?;
     run(0, "collect lab.sweep --to all --delete")?;
@@ -83,13 +84,15 @@ fn a_detached_array_is_collected_without_its_machine_and_within_its_budget() -> 
     Ok(())
 }
 
-/// The first attempt is killed in the middle of its second checkpoint. The second one writes one when it is told to stop.
+/// The first attempt is killed in the middle of its second checkpoint, which the next two cannot read. The fourth gets the one
+/// before, and writes another when it is told to stop.
 const TRAINER: &str = r#"
 found=$(cat ckpt/*)
 await() { until [ -e $1 ]; do sleep 0.1; done; }
 case $found in
 uploaded) rm ckpt/*; printf 1 > ckpt/a; printf 1 > ckpt/b; await go; exec 3> ckpt/b; printf 2 > ckpt/a; trap 'kill -9 0; exit 143' USR1; echo torn;;
 11) trap 'printf 3 > ckpt/a; printf 3 > ckpt/b; exit 1' USR1; echo resumed;;
+2) exit 1;;
 *) echo "last: $found"; await go; exit;;
 esac
 await never

@@ -37,7 +37,7 @@ ProctrackType=proctrack/linuxproc
 MpiDefault=none
 SelectType=select/cons_tres
 SelectTypeParameters=CR_CPU_Memory
-DefMemPerCPU=1000
+DefMemPerCPU=1024
 DependencyParameters=kill_invalid_depend
 MailProg=/bin/true
 GresTypes=gpu
@@ -45,7 +45,7 @@ SlurmdParameters=config_overrides
 SchedulerParameters=batch_sched_delay=0,sched_interval=1,bf_interval=1
 AccountingStorageType=accounting_storage/slurmdbd
 AccountingStorageTRES=gres/gpu
-NodeName=DEFAULT CPUs=4 RealMemory=4000
+NodeName=DEFAULT CPUs=4 RealMemory=4096
 NodeName=node1 NodeAddr=127.0.0.1 Port=6821
 NodeName=node2 NodeAddr=127.0.0.1 Port=6822 Features=fast Gres=gpu:a100:2
 PartitionName=lab Nodes=node[1-2] Default=YES

@@ -20,13 +20,13 @@ END
 refused 'only sbatch' clusterctl run ./train.sbatch
 refused 'only sbatch' clusterctl run --workdir . -- bash train.sbatch
 refused --dependency sbatch --dependency afterok:1 train.sbatch
-refused 'sbatch --wait' sbatch -d afterok:1 train.sbatch
+refused '--begin, --hold' sbatch --hold --begin 20:00 train.sbatch
 refused 'run --tty' srun --pty bash
 refused 'no machine other' sbatch -x other train.sbatch
 refused 'no machine other' srun -w other true
-refused 'no machine that' sbatch -x agent-1 train.sbatch
+refused 'no machine that' sbatch -x 'node[1-2]' train.sbatch
 refused '9999 CPUs' sbatch -c 9999 train.sbatch
-refused 'one task' srun -N 2 true
+refused 'fewer than 3' srun -N 3 true
 [ -z "$(sacct -n)" ]
 train=$(sbatch --parsable train.sbatch)
 
@@ -50,4 +50,20 @@ grep -qx read login.out
 refused 'clusterctl logs' sbatch --wait -D missing --wrap true
 
 eventually is "$train" COMPLETED
-[ "$(tail -n 2 train.out | xargs)" = 'saved resumed' ]
+[ "$(grep -xE 'saved|resumed' train.out | xargs)" = 'saved resumed' ]
+grep -q 'CANCELLED AT .* DUE TO JOB REQUEUE' train.out
+
+# A job with two machines is requeued by its own script, and by a drain of the other machine.
+pair=$(sbatch --parsable -N 2 -o pair.out --wrap '[ "$SLURM_RESTART_COUNT" ] || { scontrol requeue $SLURM_JOB_ID; sleep 600; }
+    srun -l sh -c "trap \"echo saved $SLURM_RESTART_COUNT; exit\" TERM; echo attempt $SLURM_RESTART_COUNT; sleep 600 & wait"')
+eventually grep -qs '1: attempt 1' pair.out
+clusterctl agents drain node2 --deadline 1s
+clusterctl agents resume node2
+eventually grep -q '1: attempt 2' pair.out
+grep -q '1: saved 1' pair.out
+scancel "$pair"
+eventually is "$pair" CANCELLED
+code=0
+sbatch --wait -N 2 -o large.out --wrap 'seq 300000 | srun cat | wc -l; exit 6' || code=$?
+[ "$code $(cat large.out)" = '6 600000' ]
+[ "$(srun -N 2 -l printenv SLURM_NTASKS | sort | xargs)" = '0: 2 1: 2' ]

@@ -13,9 +13,10 @@ use harness::python::{PythonEnv, interpreter_of};
 use harness::{ProcessCluster, RestClient, packages, programs_dir, wait_until};
 use serde_json::Value;
 
-const CALLS: &str = include_str!("calls.sh");
-/// What Debian's Slurm prints for them.
-const TRANSCRIPT: &str = include_str!("calls.txt");
+/// Scripts, each with what it prints under Debian's Slurm.
+const CALLS: [&str; 2] = [include_str!("calls.sh"), include_str!("calls.txt")];
+const SCRIPTS: [&str; 2] = [include_str!("scripts.sh"), include_str!("scripts.txt")];
+const MPICH: [packages::PackagedProgram; 1] = [("mpirun.mpich", "mpich")];
 const DEBIAN_PACKAGES: &str = "slurm-client slurmctld slurmd slurmdbd slurm-wlm-basic-plugins slurm-wlm-mysql-plugin munge libmunge2 \
     mariadb-server-core mariadb-client-core libmariadb3 liburing2 libpmem1 libnuma1 libndctl6 libdaxctl1 libhwloc15";
 const TOOLS: PythonEnv = PythonEnv {
@@ -29,10 +30,20 @@ const TOOLS: PythonEnv = PythonEnv {
     probe: "import submitit, dask_jobqueue, snakemake_executor_plugin_cluster_generic",
 };
 
-/// Runs a script against a cluster of one machine, and returns its output.
+/// Runs a script on the site of `debian_slurm.sh`, and returns its output.
 fn on_gantry(script: &str) -> anyhow::Result<String> {
-    let cluster = ProcessCluster::new()?;
-    let _programs = cluster.start("process")?;
+    let mut cluster = ProcessCluster::new()?;
+    cluster.agent_args.extend(["--cpus=4", "--mem=4096"].map(str::to_owned));
+    let _master = cluster.master()?;
+    let _first = cluster.agent_with("node1", "process", &["--no-resolver", "--gpus=0"])?;
+    let _second = cluster.agent_with(
+        "node2",
+        "process",
+        &["--no-resolver", "--gpus=2", "--attributes=features:fast;gpu:a100"],
+    )?;
+    cluster.wait_for_agents(2)?;
+    let names = "policy set / --partition lab=* --partition gpu=node2 --partition default=lab --qos high=1";
+    run_command(cluster.clusterctl(&[])?.args(names.split(' ')))?;
     run_command(cluster.clusterctl(&["slurm", "link"])?.arg(cluster.path("bin")))?;
     let path = format!("{}:{}:/usr/bin:/bin", cluster.path("bin").display(), programs_dir()?.display());
     let mut bash = Command::new("bash");
@@ -43,14 +54,21 @@ fn on_gantry(script: &str) -> anyhow::Result<String> {
     Ok(text)
 }
 
-fn assert_transcript(text: &str) {
-    text.lines().zip(TRANSCRIPT.lines()).for_each(|(line, expected)| assert_eq!(line, expected, "{text}"));
-    assert_eq!(text, TRANSCRIPT);
+fn assert_transcript(text: &str, transcript: &str) {
+    text.lines().zip(transcript.lines()).for_each(|(line, expected)| assert_eq!(line, expected, "{text}"));
+    assert_eq!(text, transcript);
 }
 
 #[test]
 fn gantry_prints_the_transcript() -> anyhow::Result<()> {
-    assert_transcript(&on_gantry(CALLS)?.replace("agent-1", "localhost"));
+    assert_transcript(&on_gantry(CALLS[0])?, CALLS[1]);
+    Ok(())
+}
+
+#[test]
+fn batch_scripts_do_what_they_do_under_slurm() -> anyhow::Result<()> {
+    packages::ensure_programs(&MPICH)?;
+    assert_transcript(&on_gantry(SCRIPTS[0])?, SCRIPTS[1]);
     Ok(())
 }
 
@@ -61,22 +79,29 @@ fn debians_slurm_prints_the_transcript() -> anyhow::Result<()> {
     for package in DEBIAN_PACKAGES.split_whitespace() {
         packages::ensure_unpacked(package, &root, &root.join(format!("usr/share/doc/{package}/copyright")))?;
     }
-    let scratch = tempfile::tempdir()?;
-    let mut command = Command::new("unshare");
-    command.args([
-        "--pid",
-        "--net",
-        "--uts",
-        "--kill-child",
-        "--mount-proc",
-        "bash",
-        "-c",
-        include_str!("debian_slurm.sh"),
-        "bash",
-    ]);
-    let output =
-        command.arg(root).args(["bash", "-c", CALLS]).env("LC_ALL", "C").current_dir(&scratch).output()?;
-    assert_transcript(&String::from_utf8([output.stdout, output.stderr].concat())?);
+    packages::ensure_programs(&MPICH)?;
+    for [script, transcript] in [CALLS, SCRIPTS] {
+        let scratch = tempfile::tempdir()?;
+        let mut command = Command::new("unshare");
+        command.args([
+            "--pid",
+            "--net",
+            "--uts",
+            "--kill-child",
+            "--mount-proc",
+            "bash",
+            "-c",
+            include_str!("debian_slurm.sh"),
+            "bash",
+        ]);
+        let output = command
+            .arg(&root)
+            .args(["bash", "-c", script])
+            .env("LC_ALL", "C")
+            .current_dir(&scratch)
+            .output()?;
+        assert_transcript(&String::from_utf8([output.stdout, output.stderr].concat())?, transcript);
+    }
     Ok(())
 }
 
@@ -128,16 +153,33 @@ fn leader(cluster: &SeparateMachines) -> anyhow::Result<usize> {
 
 #[test]
 fn workflow_tools_finish_despite_a_failure_a_cancellation_and_a_change_of_leader() -> anyhow::Result<()> {
+    as_user(include_str!("workflows.py"))
+}
+
+#[test]
+fn torchrun_and_submitit_train_on_two_machines() -> anyhow::Result<()> {
+    harness::python::torch_interpreter()?;
+    as_user(include_str!("training.py"))
+}
+
+/// Runs a Python program as a user of three machines with a shared home.
+fn as_user(program: &str) -> anyhow::Result<()> {
     let libraries = interpreter_of(&TOOLS)?.with_file_name("../lib/python3.11/site-packages");
     in_namespace(|scratch| {
         // The shared file system. It has the programs too, since the user may not enter the checkout.
         let mounts = "mount -t tmpfs shared /mnt; cd /mnt; mkdir bin lib; touch bin/clusterctl; mount --bind \"$0\" bin/clusterctl
-            mount --bind \"$1\" lib; bin/clusterctl slurm link bin; install -d -m 700 -o nobody home";
+            mount --bind \"$1\" lib; bin/clusterctl slurm link bin; install -d -m 700 -o nobody home
+            cp /etc/hosts hosts; mount --bind hosts /etc/hosts";
         run_command(
             Command::new("sh").args(["-ec", mounts]).arg(programs_dir()?.join("clusterctl")).arg(&libraries),
         )?;
-        fs::write("/mnt/workflows.py", include_str!("workflows.py"))?;
+        fs::write("/mnt/workflows.py", program)?;
         let mut cluster = start_with_tls(scratch)?;
+        let hosts = cluster
+            .machines
+            .iter()
+            .fold("127.0.0.1 localhost\n".to_owned(), |all, it| format!("{all}{} {}\n", it.ip, it.name));
+        fs::write("/mnt/hosts", hosts)?;
         leader(&cluster)?;
         administer(&cluster, "policy set / --strict")?;
         // Fewer than the workflows submit in all.
@@ -159,6 +201,7 @@ fn workflow_tools_finish_despite_a_failure_a_cancellation_and_a_change_of_leader
             ("PATH", "/mnt/bin:/usr/bin:/bin"),
             ("PYTHONPATH", "/mnt/lib"),
         ]);
+        user.env("COLLEAGUE", ask(&cluster, "token create deploy --name bob --group /lab", "token")?);
         let mut workflows =
             user.env("CLUSTERCTL_MASTER", masters.join(",")).env("CLUSTERCTL_TOKEN", token).spawn()?;
         let request = Path::new("/mnt/home/kill-leader");

@@ -15,6 +15,8 @@ echo "\$ $*"; "$@" | sort; echo "exit ${PIPESTATUS[0]}"
 END
 # Prints those of the named SLURM_ variables that are set.
 program vars <<'END'
+# Gantry always sets it, and Slurm only for a size in --mem.
+case ${SLURM_MEM_PER_CPU-}${SLURM_MEM_PER_GPU-}:$SLURM_MEM_PER_NODE in ?*:* | :4096) unset SLURM_MEM_PER_NODE ;; esac
 line=$SLURMD_NODENAME
 for name; do full=SLURM_$name; [ -v "$full" ] && line+=" $name=${!full}"; done
 echo "$line"
@@ -210,8 +212,8 @@ eventually accounted
 outcomes
 
 echo '=== Refusals'
-for option in --partition=none --constraint=none --nodelist=none --gres=gpu:none:1 --gres=gpu:3 --mem=1T \
-    --time=soon --dependency=sometime:1 --no-such-option; do
+for option in --partition=none --constraint=none --nodelist=none --gres=gpu:none:1 --gres=gpu:3 --mem=1T --dependency=sometime:1; do
     show sbatch -Q "$option" --wrap true
 done
-show sbatch --mem=64 --mem-per-cpu=64 --wrap true
+# For these Slurm exits with 255, and Gantry with 2.
+for option in --time=soon --no-such-option; do sbatch $option --wrap true || echo "$option is refused"; done

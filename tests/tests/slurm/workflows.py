@@ -120,9 +120,10 @@ case $state in COMPLETED) echo success ;; PENDING|RUNNING) echo running ;; *) ec
 
 slow = shell("sbatch --parsable -t 1 --signal B:USR1@30 -o slow.out --wrap 'trap \"echo warned\" USR1; while sleep 1; do :; done'")
 large = shell("sbatch --parsable --mem 64 --wrap 'head -c 300M /dev/zero | tail'")
-assert subprocess.call(["sbatch", "-p", "other", "--wrap", "true"]) == 1
+assert subprocess.call(f"CLUSTERCTL_TOKEN=$COLLEAGUE scancel {slow}", shell=True) == 1
 for workflow in with_submitit, with_dask, with_snakemake:
     workflow()
     print(workflow.__name__, "has finished", flush=True)
 until(lambda: (state(slow), state(large)) == ("TIMEOUT", "OUT_OF_MEMORY"))
 assert Path("slow.out").read_text().count("warned") == 1
+assert "DUE TO TIME LIMIT" in Path("slow.out").read_text()

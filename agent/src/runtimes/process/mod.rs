@@ -276,8 +276,17 @@ impl Runtime for ProcessRuntime {
                     Signal::Notice(signal) => {
                         proc::notify_session(started.process.pid, unix_signal(signal));
                     }
-                    Signal::Term => task_dir::terminate(&started),
-                    Signal::Kill => task_dir::kill(&spec, &started),
+                    Signal::Term => {
+                        let _no_grace_otherwise = spec
+                            .task
+                            .run()
+                            .map(|_| std::fs::File::create(task_dir.path().join(task_dir::GRACE_FILE)));
+                        task_dir::terminate(&started);
+                    }
+                    Signal::Kill => {
+                        task_dir::kill(&spec, &started);
+                        let _may_not_exist = std::fs::remove_file(task_dir.path().join(task_dir::GRACE_FILE));
+                    }
                 }
             }
             Ok(())

@@ -391,6 +391,9 @@ fn end_shim(started: &StartedProcess) {
     }
 }
 
+/// Exists from SIGTERM to SIGKILL, for the task of a run.
+pub(crate) const GRACE_FILE: &str = "grace";
+
 /// Sends SIGTERM to the task's process group.
 pub(super) fn terminate(started: &StartedProcess) {
     signal_process_group(started, Unix::TERM);

@@ -11,7 +11,10 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, setsid, wait};
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, setsid, test_kill_process_group,
+    wait,
+};
 use rustix::stdio::{dup2_stderr, dup2_stdout};
 use spec::wire::LogFile;
 use system::clock::now;
@@ -49,7 +52,7 @@ pub(super) fn supervise(directory: &Path, spec: &ProcessSpec) {
             });
             close_output();
             let _task_may_have_ended = own_files::keep(directory, spec);
-            let status = wait_for_task(task);
+            let status = wait_for_task(task).map(|status| wait_for_programs(directory, task, status));
             let cgroup = spec.cgroup.as_deref().map(Cgroup::new);
             let exit = exit(status, is_out_of_memory(directory, cgroup.as_ref()));
             let exit = with_process_limit(exit, cgroup.as_ref().and_then(Cgroup::exceeded_processes));
@@ -243,6 +246,22 @@ fn wait_for_task(task: Pid) -> Option<ExitStatus> {
             Err(_) => return None,
         }
     }
+}
+
+/// SIGTERM ends a shell at once. The programs that it has started still get their grace period, and the last one decides the status,
+/// unless the task's PID namespace hides that.
+fn wait_for_programs(directory: &Path, task: Pid, mut status: ExitStatus) -> ExitStatus {
+    let is_terminated = status.signal() == Some(libc::SIGTERM);
+    while is_terminated
+        && directory.join(task_dir::GRACE_FILE).exists()
+        && test_kill_process_group(task).is_ok()
+    {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some((_, ended))) => status = ExitStatus::from_raw(ended.as_raw()),
+            _ => sleep(POLL_INTERVAL * 10),
+        }
+    }
+    status
 }
 
 /// Kills the processes that the task left running: those in its control group, then all descendants of the

@@ -17,6 +17,7 @@ use transfer::{TransferBody, TransferResult};
 
 use super::freezer::{Freezer, TaskGroups};
 use super::open_files::open_files;
+pub(crate) use super::staging::ScratchDir;
 use crate::host::free_space::SpaceNeed;
 use crate::options::ShimCommand;
 use crate::storage::data_dir::DataDir;
@@ -70,6 +71,24 @@ impl Snapshots {
         };
         let scratch = super::transfer_calls::blocking(stage).await?;
         Ok(TransferBody::written_by(move |out| blobs::pack_tar(&scratch.path().join("snapshot"), out)))
+    }
+
+    /// Takes a snapshot of a directory that only `writers` change. `begin` gets the staging directory. Blocks.
+    pub(crate) fn of_tasks(
+        &self,
+        writers: TaskGroups,
+        pause_max: Duration,
+        begin: impl FnOnce(&Path) -> io::Result<Capture>,
+    ) -> io::Result<(Capture, ScratchDir)> {
+        system::files::make_dir(&self.disk.volumes().root, system::files::PRIVATE)?;
+        let staging = self.disk.volumes().scratch()?;
+        let mut capture = begin(staging.path())?;
+        let own = Self {
+            find_users: Arc::new(move |_| Box::pin(std::future::ready(Ok(writers.clone())))),
+            ..self.clone()
+        };
+        own.capture(&[], std::slice::from_mut(&mut capture), pause_max)?;
+        Ok((capture, staging))
     }
 
     /// Checks that the disk has room for the first pass of these captures.

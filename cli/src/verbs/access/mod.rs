@@ -20,7 +20,7 @@ use crate::output::table::{age, paint, print_done, print_json, table, text};
 use crate::output::terminal;
 
 /// The fields of a policy and the options that set them.
-const SETTINGS: [(&str, &str); 18] = [
+const SETTINGS: [(&str, &str); 20] = [
     ("allowRoot", "root"),
     ("allowPrivileged", "privileged"),
     ("allowHostNamespaces", "host-namespaces"),
@@ -32,6 +32,8 @@ const SETTINGS: [(&str, &str); 18] = [
     ("routePorts", "route-port"),
     ("reachableFrom", "reachable-from"),
     ("volumes", "volume"),
+    ("partitions", "partition"),
+    ("qos", "qos"),
     ("maxPriority", "max-priority"),
     ("maxResults", "max-results"),
     ("maxTasks", "max-tasks"),
@@ -127,6 +129,8 @@ fn policy_change(args: &PolicyArgs) -> Map<String, Value> {
         ("routePorts", &args.route_port),
         ("reachableFrom", &args.reachable_from),
         ("volumes", &args.volume),
+        ("partitions", &args.partition),
+        ("qos", &args.qos),
     ];
     let lists = lists.into_iter().filter(|(_, given)| !given.is_empty()).map(|(field, given)| {
         let given: Value = given.iter().filter(|entry| !entry.is_empty()).cloned().collect();

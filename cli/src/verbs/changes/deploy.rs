@@ -123,6 +123,11 @@ pub async fn require_0_5(master: &MasterClient, what: &str) -> anyhow::Result<()
     require_route(master, "/v1/volume-copies", "0.5", what).await
 }
 
+/// Fails if the leader is older than 0.6.
+pub async fn require_0_6(master: &MasterClient, what: &str) -> anyhow::Result<()> {
+    require_route(master, "/v1/machines", "0.6", what).await
+}
+
 async fn require_route(master: &MasterClient, path: &str, release: &str, what: &str) -> anyhow::Result<()> {
     match master.get::<Value>(path).await {
         Err(error) if error.has_status(StatusCode::NOT_FOUND) => {

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream};
 use indicatif::HumanBytes;
 
 use super::run_output::FollowedRun;
-use crate::args::CollectArgs;
+use crate::args::{CollectArgs, LogFile};
 use crate::host::shell::quote;
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
@@ -65,6 +65,25 @@ impl<'a> Collection<'a> {
             ));
         }
         found
+    }
+
+    /// Fetches the output of attempts that were not the last, to names such as `stdout.attempt-1`.
+    pub(super) async fn fetch_earlier(&mut self, tasks: &[LogTask], file: LogFile) {
+        for task in tasks {
+            let own = if self.has_several { task.name() } else { String::new() };
+            let target = Path::new(&own).join(format!(
+                "{}.attempt-{}",
+                file.name(),
+                task.id.rsplit('.').next().unwrap_or_default()
+            ));
+            let source = task.files_path(file.name());
+            if let Err(error) =
+                download(self.master, &source, self.root, target.clone(), &TransferProgress::hidden()).await
+            {
+                terminal::print_error(&format!("{} was not collected: {error:#}", target.display()));
+                self.has_failed = true;
+            }
+        }
     }
 
     /// Fetches a path, and returns the number of tasks that have it.

@@ -11,7 +11,7 @@ use crate::host::shell::quote;
 
 /// The role of the instances that `run --instances` starts.
 const INSTANCES_ROLE: &str = "worker";
-/// Without retries, no attempt would follow a drain or a lost machine.
+/// Enough to reach the previous checkpoint after a crash that has left an unreadable one.
 const CHECKPOINT_RETRIES: u32 = 3;
 
 /// Returns the job of a command. Unless it has a name, it is in `group`, the path of the only group that the client may change.
@@ -28,6 +28,12 @@ pub fn job_of(args: &RunArgs, group: &str) -> Value {
                 Some(_) => job["run"]["cmd"] = shell_command(&args.command).into(),
                 None => job["run"]["args"] = json!(args.command),
             }
+        }
+        // Its own exit code then counts after SIGTERM, and not that of a shell.
+        None if args.results.checkpoint.is_some()
+            && matches!(&args.command[..], [first, _, ..] if !first.contains('=') && !["exec", ".", "eval", "exit"].contains(&&**first)) =>
+        {
+            job["run"]["cmd"] = format!("exec {}", shell_command(&args.command)).into();
         }
         None => job["run"]["cmd"] = shell_command(&args.command).into(),
     }

@@ -30,7 +30,7 @@ pub(super) async fn add_options(
     args: &RunArgs,
     job: &mut Value,
 ) -> anyhow::Result<()> {
-    let CollectArgs { collect, keep, checkpoint, checkpoint_interval, .. } = &args.results;
+    let CollectArgs { collect, keep, checkpoint, checkpoint_interval, checkpoint_marker, .. } = &args.results;
     let needs_store = keep.is_some() || checkpoint.is_some() || args.detach && !collect.is_empty();
     let keeps_results = keep.is_some() || !collect.is_empty() || args.detach && args.file.is_none();
     if !needs_store && !keeps_results {
@@ -69,7 +69,21 @@ pub(super) async fn add_options(
     }
     if let Some(path) = checkpoint {
         let interval_seconds = checkpoint_interval.unwrap_or(CheckpointSpec::default().interval_seconds);
-        job["checkpoint"] = json!(CheckpointSpec { path: shown_path(path), interval_seconds });
+        job["checkpoint"] = json!(CheckpointSpec {
+            path: shown_path(path),
+            interval_seconds,
+            marker: checkpoint_marker.as_deref().map(shown_path)
+        });
+    }
+    // Nobody is there to repeat what a drain or a lost machine has ended.
+    if args.file.is_none()
+        && args.retries.is_none()
+        && job["roles"].is_null()
+        && (checkpoint.is_some() || args.detach && args.array.is_array())
+    {
+        let restart = &mut job["run"]["restart"];
+        restart["policy"] = restart["policy"].as_str().unwrap_or("NEVER").into();
+        restart["requeueInterrupted"] = true.into();
     }
     Ok(())
 }
@@ -90,6 +104,21 @@ async fn find_run(master: &MasterClient, text: &str) -> anyhow::Result<RunId> {
 /// Returns why results or a checkpoint of a run are not in the store. It is only a note, so it fails no command.
 pub(super) async fn save_failure(master: &MasterClient, id: &RunId) -> Option<String> {
     master.get::<RunResults>(&format!("{}/results", run_path(id))).await.ok()?.failure
+}
+
+/// Says what a run that has ended could not save, and what can be done with its checkpoint.
+pub(super) async fn report_saved(master: &MasterClient, id: &RunId, ended: &RunDetails) {
+    let saved: RunResults = master.get(&format!("{}/results", run_path(id))).await.unwrap_or_default();
+    saved.failure.inspect(|failure| terminal::print_error(failure));
+    if !saved.checkpoints.is_empty() {
+        let failed = if ended.array.is_some() { " --failed" } else { "" };
+        terminal::print_error(&match ended.status == "SUCCESS" {
+            true => format!("to fetch its last checkpoint: clusterctl collect {id}"),
+            false => {
+                format!("to continue from its checkpoint: clusterctl run --job {} --resume{failed}", id.job)
+            }
+        });
+    }
 }
 
 /// Whether a job keeps results or checkpoints.
@@ -191,8 +220,12 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
     ensure!(!args.delete || !is_active, "{id} has not ended, so its results cannot be deleted yet");
     saved.failure.iter().for_each(|failure| terminal::print_error(failure));
     let mut collection = Collection::new(master, &args.to, files.has_several());
-    let checkpoint =
-        saved.checkpoint_path.as_deref().and_then(sandbox_path).filter(|_| args.checkpoint || args.delete);
+    let is_only_result = saved.paths.is_empty() && args.paths.is_empty() && !is_active;
+    let checkpoint = saved
+        .checkpoint_path
+        .as_deref()
+        .and_then(sandbox_path)
+        .filter(|_| args.checkpoint || args.delete || is_only_result);
     ensure!(checkpoint.is_some() || !args.checkpoint, "{id} has no checkpoint");
     let mut is_complete = true;
     if !args.checkpoint && (checkpoint.is_none() || !saved.tasks.is_empty()) {
@@ -214,16 +247,47 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
                 .filter(|task| saved.failure.is_some() || stored.contains(&task.id))
                 .cloned()
                 .collect();
+            let last = BTreeSet::from_iter(tasks.iter().map(|task| &task.id));
+            let earlier =
+                Vec::from_iter(saved.tasks.iter().filter(|task| !last.contains(&task.id)).map(saved_task));
             for file in LogFile::ALL {
                 collection.fetch(&with_output, Path::new(file.name())).await;
+                collection.fetch_earlier(&earlier, file).await;
             }
         }
         is_complete = files.fetch(&mut collection, &tasks, &paths).await;
+        // An attempt that has failed without saving may have begun with the previous checkpoint, which has fewer results.
+        let has_failed =
+            |id: &String| run.tasks.iter().any(|task| task.id == *id && task.status == "TASK_FAILED");
+        let mut ahead = Vec::from_iter(saved.checkpoints.iter().map(saved_task));
+        ahead.retain(|it| {
+            tasks.iter().any(|last| {
+                last.instance_id() == it.instance_id() && last.id != it.id && has_failed(&last.id)
+            })
+        });
+        collection.is_checkpoint = true;
+        for path in &paths {
+            collection.fetch(&ahead, path).await;
+        }
+    }
+    if !is_complete && checkpoint.is_none() && !saved.checkpoints.is_empty() {
+        terminal::print_error(&format!(
+            "for the results up to its last checkpoint: clusterctl collect {id} --checkpoint"
+        ));
     }
     if let Some(path) = checkpoint {
         collection.is_checkpoint = true;
         let tasks: Vec<_> = saved.checkpoints.iter().map(saved_task).collect();
-        collection.has_failed |= collection.fetch_and_report(&tasks, &path).await < tasks.len();
+        collection.has_failed |= collection.fetch_and_report(&tasks, &path).await == 0;
+        // The results of a task that has ended are later than those in its checkpoint.
+        for path in saved
+            .paths
+            .iter()
+            .filter(|_| args.checkpoint || saved.tasks.is_empty())
+            .filter_map(|path| sandbox_path(path))
+        {
+            collection.fetch(&tasks, &path).await;
+        }
     }
     if args.delete && !collection.has_failed {
         master.execute(Method::DELETE, &format!("{}/results", run_path(id)), None).await?;
@@ -261,7 +325,7 @@ pub async fn attach(master: &MasterClient, output: Output, run: &str) -> anyhow:
             .await?;
     }
     let ended = array::wait_for_end(master, id).await?;
-    save_failure(master, id).await.inspect(|failure| terminal::print_error(failure));
+    report_saved(master, id, &ended).await;
     if ended.status == "SUCCESS" {
         return Ok(ExitCode::SUCCESS);
     }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::command_job::job_of;
-use super::results::{save_failure, saves_files};
+use super::results::{report_saved, saves_files};
 use super::run_output::{self, FollowedRun};
 use super::waiting::wait_for_start;
 use super::{
@@ -29,7 +29,7 @@ use crate::host::shell::quote;
 use crate::output::table::text;
 use crate::output::terminal;
 use crate::verbs::changes::definition::SourcedDefinition;
-use crate::verbs::changes::deploy::require_0_4;
+use crate::verbs::changes::deploy::{require_0_4, require_0_6};
 use crate::verbs::listing::parse;
 use crate::verbs::logs::log_lines::Unwritable;
 use crate::verbs::uploads::files::LocalFiles;
@@ -63,6 +63,13 @@ async fn save_and_run(master: &MasterClient, output: Output, args: &RunArgs) -> 
         "--collect takes no patterns: name each file, or a directory that has them"
     );
     refuse_directives(args)?;
+    if args.results.resume.is_some() {
+        ensure!(
+            args.command.is_empty() || args.name.is_some(),
+            "with a command, --resume needs the --name of the earlier run"
+        );
+        require_0_6(master, "--resume").await?;
+    }
     let env = parameters_of(args).env;
     if let Err(wrong) = spec::job::check_parameters(&env) {
         return Err(anyhow!("--env: {}", text(wrong.list.first().map(|violation| &violation.message))));
@@ -191,7 +198,7 @@ fn with_lasting_group(error: anyhow::Error, job: &Value) -> anyhow::Error {
 fn parameters_of(args: &RunArgs) -> RunParameters {
     let env: BTreeMap<String, String> =
         args.env.iter().filter(|_| args.command.is_empty()).cloned().collect();
-    RunParameters { env }
+    RunParameters { env, resume: args.results.resume.clone(), ..RunParameters::default() }
 }
 
 /// Fails if the masters would reject a job. Uploads wait for this: they take long, and a push changes what the name of an image
@@ -211,13 +218,14 @@ async fn try_out(master: &MasterClient, job: &Value, file: Option<&SourcedDefini
 }
 
 /// Whether the job of a run is removed at its end, and with it the run and its log. That of an array stays, for its logs and
-/// for a rerun.
+/// for a rerun, and so does one whose only result is its checkpoint.
 fn is_temporary(args: &RunArgs) -> bool {
     !args.command.is_empty()
         && args.name.is_none()
         && !args.detach
         && !args.array.is_array()
         && args.results.keep.is_none()
+        && (args.results.checkpoint.is_none() || !args.results.collect.is_empty())
 }
 
 /// A master has refused to start a run.
@@ -258,7 +266,7 @@ async fn run_to_end(
     let following = async {
         let ended = follow(master, output, args, job, &run).await?;
         if saves_files(job) {
-            save_failure(master, &run).await.inspect(|failure| terminal::print_error(failure));
+            report_saved(master, &run, &ended.ended).await;
         }
         anyhow::Ok(ended)
     };

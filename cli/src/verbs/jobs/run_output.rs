@@ -74,6 +74,7 @@ pub async fn follow(
         output,
         id,
         has_containers: parts.any(|part| part["docker"].is_object() || part["ucr"].is_object()),
+        is_of_slurm: job["run"]["env"].get(slurm::launch::LAUNCH_VARIABLE).is_some(),
         run: RefCell::default(),
         queue: RefCell::default(),
         known: RefCell::default(),
@@ -214,6 +215,7 @@ struct RunPrinter<'a> {
     output: Output,
     id: &'a RunId,
     has_containers: bool,
+    is_of_slurm: bool,
     /// The run, as the masters described it last.
     run: RefCell<RunDetails>,
     queue: RefCell<LogQueue>,
@@ -394,7 +396,8 @@ impl RunPrinter<'_> {
     async fn print_spool(&self, task: &LogTask) -> anyhow::Result<bool> {
         let format = |file| {
             let format = LineFormat::new(self.output, task, file);
-            let Some(name) = &task.instance else { return format };
+            // All output of Slurm's `srun` comes from one instance.
+            let Some(name) = task.instance.as_ref().filter(|_| !self.is_of_slurm) else { return format };
             let mut names = self.names.borrow_mut();
             if !names.contains(name) {
                 names.push(name.clone());

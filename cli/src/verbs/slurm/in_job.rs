@@ -2,6 +2,7 @@
 //! of the sandbox, and need neither a master nor a token.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, symlink};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -13,21 +14,21 @@ use rustix::process::{
     Pid, Signal, getsid, kill_process, kill_process_group, setsid, test_kill_process_group,
 };
 use slurm::Variables;
-use slurm::launch::{
-    GRACE_SECONDS, LAUNCH_VARIABLE, OutputFiles, REQUEUE_CODE, ScriptLaunch, file_name, is_of_job,
-};
-use slurm::options::SubmitOptions;
+use slurm::launch::{GRACE_SECONDS, LAUNCH_VARIABLE, OutputFiles, REQUEUE_CODE, ScriptLaunch, file_name};
 use slurm::submission::NO_REQUEUE;
 use slurm::values::{SlurmId, WarningSignal};
 use spec::job::NoticeSignal;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::nodes::Allocation;
 use crate::args::slurm::SLURM_COMMANDS;
 use crate::host::shell::quote;
 
 const DIRECTORY_VARIABLE: &str = "GANTRY_SLURM_DIR";
 /// Exists once the job has asked to be requeued. The other files with numbers as names are the process ids of steps.
 const REQUEUE_FILE: &str = "requeue";
+/// Has a file `SIGNAL.TARGET` for each request of `scancel --signal`.
+pub const SIGNALS_DIRECTORY: &str = "signals";
 /// Time from a request to requeue to SIGTERM. The caller of `scontrol` must see it succeed.
 const END_DELAY: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -54,8 +55,8 @@ pub fn link(directory: &Path) -> anyhow::Result<()> {
 
 /// The job that this process is part of.
 pub struct OwnJob {
-    directory: PathBuf,
-    variables: Variables,
+    pub directory: PathBuf,
+    pub variables: Variables,
 }
 
 impl OwnJob {
@@ -80,51 +81,49 @@ impl OwnJob {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Replaces this process with the command of `srun`.
-    pub fn run_step(mut self, options: &SubmitOptions) -> anyhow::Result<ExitCode> {
-        options.check_srun(Some(&self.variables))?;
-        File::create(self.directory.join(std::process::id().to_string()))?;
-        let exported = options.exported(&self.variables);
-        self.variables.retain(|name, _| is_of_job(name));
-        self.variables.extend(exported);
-        let mut command =
-            self.command(&options.command, options.chdir.as_deref().unwrap_or("."), &options.into())?;
-        Err(command.exec()).with_context(|| format!("cannot run {}", options.command[0]))
+    /// Returns the processes of the steps that run in a session, with their files.
+    pub fn steps(&self, session: Pid) -> impl Iterator<Item = (Pid, PathBuf)> {
+        fs::read_dir(&self.directory).into_iter().flatten().flatten().filter_map(move |file| {
+            let step = Pid::from_raw(file.file_name().to_str()?.parse().ok()?)?;
+            let found = getsid(Some(step)).inspect_err(|_| _ = fs::remove_file(file.path()));
+            // The id of a step that has ended may belong to another process by now.
+            (found == Ok(session)).then(|| (step, file.path()))
+        })
     }
 
-    /// Enters a directory, and prepares a command with its output files.
-    fn command(&self, words: &[String], directory: &str, files: &OutputFiles) -> anyhow::Result<Command> {
-        std::env::set_current_dir(directory)
-            .with_context(|| format!("cannot enter {directory}: is it on a shared file system?"))?;
-        let inherited = self.variables.get("SLURM_OPEN_MODE").map(|mode| mode == "a");
-        let appends =
-            files.appends.or(inherited).unwrap_or(self.variables.contains_key("SLURM_RESTART_COUNT"));
-        let open = |pattern: &String| {
-            let name = file_name(pattern, &self.variables)?;
-            let _opening_reports_it = Path::new(&name).parent().map(fs::create_dir_all);
-            // Always in append mode, since both streams and several steps may share a file.
-            let file = File::options()
-                .create(true)
-                .write(true)
-                .truncate(!appends)
-                .custom_flags(libc::O_APPEND)
-                .open(&name);
-            file.with_context(|| format!("cannot write {name} in {directory}"))
+    /// Sends the signals that `scancel` has asked for.
+    fn pass_signals(&self, script: Pid) {
+        for file in fs::read_dir(self.directory.join(SIGNALS_DIRECTORY)).into_iter().flatten().flatten() {
+            if let Some((name, to)) = file.file_name().to_string_lossy().split_once('.')
+                && let (Ok(WarningSignal { signal, .. }), Ok(())) =
+                    (name.parse(), fs::remove_file(file.path()))
+            {
+                self.signal(script, signal, to);
+            }
+        }
+    }
+
+    /// Adds a line about the job to its error file, in Slurm's form.
+    fn report(&self, files: &OutputFiles, event: &str, cause: &str) {
+        let [id, node] = ["SLURM_JOB_ID", "SLURMD_NODENAME"].map(|name| &self.variables[name]);
+        let clock = super::local_clock();
+        let line = format!(
+            "slurmstepd: error: *** JOB {id} ON {node} {event} AT {}{cause} ***\n",
+            clock.show(Some(clock.now), "")
+        );
+        let file = files
+            .error
+            .as_ref()
+            .or(files.output.as_ref())
+            .map(|pattern| open_output(pattern, &self.variables, Some(true)));
+        let _only_a_note = match file {
+            Some(Ok(mut file)) => file.write_all(line.as_bytes()),
+            _ => std::io::stderr().write_all(line.as_bytes()),
         };
-        let mut command = Command::new(words.first().context("there is no command")?);
-        command.args(&words[1..]).env_clear().envs(&self.variables);
-        command.envs(files.appends.map(|appends| ("SLURM_OPEN_MODE", if appends { "a" } else { "t" })));
-        if let Some(file) = files.output.as_ref().map(open).transpose()? {
-            command.stderr(file.try_clone()?).stdout(file);
-        }
-        if let Some(pattern) = &files.error {
-            command.stderr(open(pattern)?);
-        }
-        Ok(command)
     }
 
-    fn warn(&self, script: Pid, warning: WarningSignal) {
-        let signal = match warning.signal {
+    fn signal(&self, script: Pid, signal: NoticeSignal, to: &str) {
+        let signal = match signal {
             NoticeSignal::Sighup => Signal::HUP,
             NoticeSignal::Sigint => Signal::INT,
             NoticeSignal::Sigquit => Signal::QUIT,
@@ -132,20 +131,68 @@ impl OwnJob {
             NoticeSignal::Sigusr2 => Signal::USR2,
             NoticeSignal::Sigterm => Signal::TERM,
         };
-        let files = fs::read_dir(&self.directory).into_iter().flatten().flatten();
-        let steps = files.filter_map(|file| Pid::from_raw(file.file_name().to_str()?.parse().ok()?));
-        // The id of a step that has ended may belong to another process by now.
-        let steps = steps.filter(|step| getsid(Some(*step)) == Ok(script));
-        for process in if warning.is_for_shell { vec![script] } else { steps.collect() } {
-            let _may_have_ended = kill_process(process, signal);
+        // Any of them may have ended.
+        match to {
+            "all" => _ = kill_process_group(script, signal),
+            "script" => _ = kill_process(script, signal),
+            _ => self.steps(script).for_each(|(step, _)| _ = kill_process(step, signal)),
         }
     }
 }
 
-#[allow(unsafe_code, reason = "the standard library has no stable way to start a session")]
-fn start(launch: &ScriptLaunch) -> anyhow::Result<(OwnJob, tokio::process::Child)> {
+pub fn enter(directory: &str) -> anyhow::Result<()> {
+    std::env::set_current_dir(directory)
+        .with_context(|| format!("cannot enter {directory}: is it on a shared file system?"))
+}
+
+/// Opens an output file of the process with these variables.
+pub fn open_output(pattern: &str, variables: &Variables, appends: Option<bool>) -> anyhow::Result<File> {
+    let inherited = variables.get("SLURM_OPEN_MODE").map(|mode| mode == "a");
+    let appends = appends.or(inherited).unwrap_or(variables.contains_key("SLURM_RESTART_COUNT"));
+    let name = file_name(pattern, variables)?;
+    let _opening_reports_it = Path::new(&name).parent().map(fs::create_dir_all);
+    // Always in append mode, since both streams and several steps may share a file.
+    let file =
+        File::options().create(true).write(true).truncate(!appends).custom_flags(libc::O_APPEND).open(&name);
+    file.with_context(|| format!("cannot write {}", std::path::absolute(&name).unwrap_or_default().display()))
+}
+
+/// Prepares a command with its files.
+pub fn command(
+    words: &[String],
+    variables: &Variables,
+    files: &OutputFiles,
+    input: Option<&str>,
+) -> anyhow::Result<Command> {
+    let open = |pattern: &String| open_output(pattern, variables, files.appends);
+    let mut command = Command::new(words.first().context("there is no command")?);
+    command.args(&words[1..]).env_clear().envs(variables);
+    command.envs(files.appends.map(|appends| ("SLURM_OPEN_MODE", if appends { "a" } else { "t" })));
+    if let Some(file) = files.output.as_ref().map(open).transpose()? {
+        command.stderr(file.try_clone()?).stdout(file);
+    }
+    if let Some(pattern) = &files.error {
+        command.stderr(open(pattern)?);
+    }
+    if let Some(name) = input {
+        command
+            .stdin(File::open(file_name(name, variables)?).with_context(|| format!("cannot read {name}"))?);
+    }
+    Ok(command)
+}
+
+/// Returns the exit code as a shell has it.
+pub fn code_of(status: std::process::ExitStatus) -> u8 {
+    status.code().or(status.signal().map(|signal| 128 + signal)).map_or(1, |code| code as u8)
+}
+
+/// Creates the job's directory on this machine.
+fn prepare(launch: &ScriptLaunch) -> anyhow::Result<OwnJob> {
     let directory = std::env::current_dir()?.join("slurm");
     let mut variables = launch.variables_in(&variables())?;
+    variables.insert("SLURM_JOB_UID".to_owned(), rustix::process::getuid().as_raw().to_string());
+    variables.insert("SLURM_JOB_GID".to_owned(), rustix::process::getgid().as_raw().to_string());
+    fs::create_dir_all(directory.join(SIGNALS_DIRECTORY))?;
     link(&directory)?;
     variables.insert(DIRECTORY_VARIABLE.to_owned(), directory.display().to_string());
     variables.entry("PATH".to_owned()).or_default().insert_str(0, &format!("{}:", directory.display()));
@@ -154,23 +201,32 @@ fn start(launch: &ScriptLaunch) -> anyhow::Result<(OwnJob, tokio::process::Child
     let own = variables.insert("BASH_ENV".to_owned(), startup.display().to_string()).unwrap_or_default();
     let rest = r#"[ ! -r "$BASH_ENV" ] || . "$BASH_ENV""#;
     fs::write(startup, format!("PATH=${DIRECTORY_VARIABLE}:$PATH BASH_ENV={}\n{rest}\n", quote(&own)))?;
+    Ok(OwnJob { directory, variables })
+}
+
+#[allow(unsafe_code, reason = "the standard library has no stable way to start a session")]
+fn start(launch: &ScriptLaunch, job: &OwnJob) -> anyhow::Result<tokio::process::Child> {
     let mut words = launch.arguments.clone();
     if let Some(script) = &launch.script {
-        let path = directory.join("slurm_script");
+        let path = job.directory.join("slurm_script");
         std::io::Write::write_all(
             &mut File::options().create_new(true).write(true).mode(0o700).open(&path)?,
             script.as_bytes(),
         )?;
         words.insert(0, path.display().to_string());
     }
-    let job = OwnJob { directory, variables };
-    let mut command = job.command(&words, &launch.directory, &launch.files)?;
+    enter(&launch.directory)?;
+    let mut command = command(&words, &job.variables, &launch.files, launch.input.as_deref())?;
+    if job.variables.contains_key("SLURM_RESTART_COUNT") {
+        // The masters start a run with several machines again after any eviction.
+        let may_restart = !job.variables.contains_key(NO_REQUEUE) || job.variables["SLURM_NNODES"] == "1";
+        ensure!(may_restart, "the job was evicted, and may not be requeued");
+        job.report(&launch.files, "RESTARTED", " DUE TO JOB REQUEUE");
+    }
     // In a session of its own it gets no signals from the agent, only those that Slurm would send.
     // SAFETY: `setsid` is a single system call.
     unsafe { command.pre_exec(|| Ok(setsid().map(drop)?)) };
-    let child =
-        tokio::process::Command::from(command).spawn().with_context(|| format!("cannot run {}", words[0]))?;
-    Ok((job, child))
+    tokio::process::Command::from(command).spawn().with_context(|| format!("cannot run {}", words[0]))
 }
 
 /// Runs the script of this task, and returns its exit code or [`REQUEUE_CODE`].
@@ -179,9 +235,20 @@ pub async fn supervise() -> anyhow::Result<ExitCode> {
     let launch: ScriptLaunch = serde_json::from_str(&launch)?;
     let mut notices = signal(SignalKind::user_defined1())?;
     let mut terminations = signal(SignalKind::terminate())?;
-    let (job, mut child) = start(&launch)?;
-    let script = child.id().and_then(|id| Pid::from_raw(id as i32)).context("the script has no process")?;
     let started = Instant::now();
+    let mut job = prepare(&launch)?;
+    let (is_first, mut lost) = tokio::select! {
+        met = Allocation::meet(&mut job, &launch.secret) => met?,
+        _ = terminations.recv() => return Ok(ExitCode::FAILURE),
+    };
+    let is_requeued = || job.directory.join(REQUEUE_FILE).exists();
+    if !is_first {
+        // Signals reach its tasks through `srun`. If it ends early, the first machine has the job requeued.
+        while tokio::time::timeout(END_DELAY, &mut lost).await.is_err() && !is_requeued() {}
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut child = start(&launch, &job)?;
+    let script = child.id().and_then(|id| Pid::from_raw(id as i32)).context("the script has no process")?;
     let seconds = |count: u32| Duration::from_secs(count.into());
     let limit = seconds(launch.limit_seconds.unwrap_or(u32::MAX));
     let mut warning = launch.warning.map(|warning| WarningSignal {
@@ -192,13 +259,14 @@ pub async fn supervise() -> anyhow::Result<ExitCode> {
         limit.saturating_sub(seconds(warning.map_or(0, |warning| warning.seconds))).max(END_DELAY);
     let mut terminate_at = Duration::MAX;
     let mut kill_at = None;
-    let mut status = None;
-    let is_requeued = || job.directory.join(REQUEUE_FILE).exists();
+    let (mut status, mut has_lost_node) = (None, false);
     // After SIGTERM, steps have their grace period even if the script ends at once.
     while status.is_none()
         || (kill_at.is_some_and(|at| started.elapsed() < at) && test_kill_process_group(script).is_ok())
     {
         tokio::select! {
+            biased;
+            () = &mut lost, if kill_at.is_none() => (has_lost_node, terminate_at) = (true, Duration::ZERO),
             ended = child.wait(), if status.is_none() => status = Some(ended?),
             _ = terminations.recv() => terminate_at = Duration::ZERO,
             // The masters give notice only at the time limit, which the warning has preceded, or before an eviction.
@@ -210,19 +278,28 @@ pub async fn supervise() -> anyhow::Result<ExitCode> {
         }
         let now = started.elapsed();
         if let Some(warning) = warning.take_if(|_| now >= warn_at && status.is_none()) {
-            job.warn(script, warning);
+            job.signal(script, warning.signal, if warning.is_for_shell { "script" } else { "steps" });
         }
+        job.pass_signals(script);
         if is_requeued() {
             terminate_at = terminate_at.min(now + END_DELAY);
         }
         if now >= kill_at.unwrap_or(terminate_at) {
+            if kill_at.is_none() {
+                let cause = match () {
+                    () if has_lost_node => " DUE TO NODE FAILURE",
+                    () if is_requeued() => " DUE TO JOB REQUEUE",
+                    // The masters' clock has started a little earlier.
+                    () if now + seconds(GRACE_SECONDS) >= limit => " DUE TO TIME LIMIT",
+                    () => "",
+                };
+                job.report(&launch.files, "CANCELLED", cause);
+            }
             let _may_have_ended =
                 kill_process_group(script, if kill_at.is_some() { Signal::KILL } else { Signal::TERM });
             kill_at.get_or_insert(now + seconds(GRACE_SECONDS));
         }
     }
-    let code = status.and_then(|status| status.code().or(status.signal().map(|signal| 128 + signal)));
-    let code =
-        code.and_then(|code| u8::try_from(code).ok()).filter(|code| *code != REQUEUE_CODE).unwrap_or(1);
-    Ok(if is_requeued() { REQUEUE_CODE } else { code }.into())
+    let code = status.map(code_of).filter(|code| *code != REQUEUE_CODE).unwrap_or(1);
+    Ok(if is_requeued() || has_lost_node { REQUEUE_CODE } else { code }.into())
 }

@@ -1,25 +1,28 @@
-//! Slurm's commands, as far as they talk to a master. [`in_job`] has the rest, and `libs/slurm` translates.
+//! Slurm's commands, as far as they talk to a master. [`in_job`], [`nodes`] and [`step`] have the rest, and `libs/slurm` translates.
 
 mod in_job;
+mod nodes;
+mod step;
 
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use api::{AgentList, CallerInfo, JobInfo, RunDetails, RunSummary};
+use api::{AgentList, CallerInfo, JobInfo, Policies, RunDetails, RunParameters, RunSummary};
 use base::ids::JobId;
 use clap::Parser;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
 use client::{ClientError, MasterClient, Method, StatusCode};
 use slurm::options::SubmitOptions;
-use slurm::reports::LocalClock;
+use slurm::reports::{LocalClock, job_details};
 use slurm::rows::{RowFilter, SlurmState, index_ranges, rows_of};
-use slurm::submission::{NO_REQUEUE, SubmitOrigin, check_machines, job_of};
+use slurm::site::Site;
+use slurm::submission::{NO_REQUEUE, SubmitOrigin, job_at};
+use slurm::values::WarningSignal;
 
-use super::changes::deploy::require_0_5;
+use super::changes::deploy::{require_0_5, require_0_6};
 use super::jobs;
-use crate::args::slurm::{SlurmCommand, SlurmVerb};
+use crate::args::slurm::{ControlAction, SlurmCommand, SlurmVerb};
 use crate::args::{Cli, ClientArgs, Output, Verb};
 use crate::connection;
 use crate::host::text_file;
@@ -34,81 +37,167 @@ pub fn run(client: &ClientArgs, verb: SlurmVerb) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let line = match verb {
         SlurmVerb::Link { directory } => return in_job::link(&directory).map(|()| ExitCode::SUCCESS),
-        SlurmVerb::Supervise => return runtime.block_on(in_job::supervise()),
+        SlurmVerb::Supervise { .. } => return runtime.block_on(in_job::supervise()),
         SlurmVerb::Call { line } => line,
     };
-    let ended = match (SlurmCommand::try_parse_from(&line).map_err(with_tip)?, in_job::OwnJob::find()) {
-        (SlurmCommand::Srun(options), Some(job)) => job.run_step(&options),
-        (SlurmCommand::Scontrol { ids, .. }, Some(job)) if ids.iter().all(|id| job.has_id(id)) => {
-            job.requeue()
-        }
-        (command, _) => {
-            runtime.block_on(async { call(&connection::master_client(client)?, command, &line[1..]).await })
-        }
-    };
+    let ended = runtime.block_on(call(client, &line));
     runtime.shutdown_timeout(super::THREADS_END_MAX);
     ended
 }
 
-/// Replaces clap's advice to write an unknown option after `--`, which would make it the command.
-fn with_tip(error: impl Into<anyhow::Error>) -> anyhow::Error {
-    let mut error: anyhow::Error = error.into();
-    if let Some(error) =
-        error.downcast_mut::<clap::Error>().filter(|error| error.kind() == ErrorKind::UnknownArgument)
-    {
-        let tip = match error.get(ContextKind::InvalidArg).map(ToString::to_string).as_deref() {
-            Some("--pty") => "for a terminal: `clusterctl run --tty -- bash`",
-            Some("-d" | "--dependency") => "to wait for the earlier job, submit it with `sbatch --wait`",
-            _ => "Gantry supports only the options that --help lists",
-        };
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-    }
-    error
-}
-
-async fn call(
-    master: &MasterClient,
-    command: SlurmCommand,
-    arguments: &[String],
-) -> anyhow::Result<ExitCode> {
-    let lines = match command {
-        SlurmCommand::Sbatch(options) => return sbatch(master, &options, arguments).await,
-        SlurmCommand::Srun(options) => {
+async fn call(client: &ClientArgs, line: &[String]) -> anyhow::Result<ExitCode> {
+    let (own, master) = (in_job::OwnJob::find(), || connection::master_client(client));
+    let command = match (line[0].rsplit('/').next(), &own) {
+        (Some("sbatch"), _) => {
+            let given = SubmitOptions::of_sbatch(line)?;
+            return sbatch(&master()?, &given, &line[1..]).await;
+        }
+        (Some("srun"), Some(job)) => return step::run(job, &SubmitOptions::of_srun(line)?).await,
+        (Some("srun"), None) => {
+            let options = SubmitOptions::of_srun(line)?;
             options.check_srun(None)?;
-            let job = create(master, &options, None).await?;
+            let master = &master()?;
+            let (job, _) = create(master, &options, None).await?;
             let Verb::Run(args) = Cli::try_parse_from(["clusterctl", "run", "--job", job.as_str()])?.verb
             else {
                 unreachable!()
             };
             return jobs::run::run(master, Output::Table, &args).await;
         }
+        _ => SlurmCommand::try_parse_from(line)?,
+    };
+    let lines = match command {
+        SlurmCommand::Sinfo(sinfo) => sinfo.lines(&site(&master()?).await?.1)?,
         SlurmCommand::Squeue(mut squeue) => {
             let with_ended = !squeue.filter.states.iter().all(|state| state.is_active());
-            let runs = list(master, &mut squeue.filter, with_ended).await?;
+            let runs = list(&master()?, &mut squeue.filter, with_ended).await?;
             squeue.lines(&runs, local_clock())?
         }
         SlurmCommand::Sacct(mut sacct) => {
             sacct.filter.me |=
                 !sacct.allusers && sacct.filter.jobs.is_empty() && sacct.filter.user.is_empty();
-            let runs = list(master, &mut sacct.filter, true).await?;
+            let runs = list(&master()?, &mut sacct.filter, true).await?;
             sacct.lines(&runs, local_clock())?
         }
-        SlurmCommand::Scancel { ids, mut filter } => {
+        SlurmCommand::Scancel { ids, mut filter, signal, batch, full, quiet } => {
             filter.jobs.extend(ids);
             ensure!(filter != RowFilter::default(), "No job identification provided");
-            // Unlike in Slurm, nothing else keeps `scancel -t PENDING` from the jobs of colleagues.
+            // An operator's `scancel -t PENDING` would reach the jobs of everybody.
             filter.me |= filter.jobs.is_empty() && filter.user.is_empty();
-            return interrupt(master, filter, false).await;
+            return match signal.filter(|name| !["9", "KILL", "SIGKILL"].contains(&&*name.to_uppercase())) {
+                Some(name) => {
+                    send_signal(
+                        &master()?,
+                        filter,
+                        &name,
+                        if full {
+                            "all"
+                        } else if batch {
+                            "script"
+                        } else {
+                            "steps"
+                        },
+                    )
+                    .await
+                }
+                None => interrupt(&master()?, filter, false, quiet).await,
+            };
         }
-        SlurmCommand::Scontrol { ids, .. } => {
+        SlurmCommand::Scontrol { action: ControlAction::Requeue { ids }, .. } => {
+            if let Some(job) = own.filter(|job| ids.iter().all(|id| job.has_id(id))) {
+                return job.requeue();
+            }
             let mut filter = RowFilter::default();
             filter.jobs = ids;
-            return interrupt(master, filter, true).await;
+            return interrupt(&master()?, filter, true, false).await;
+        }
+        SlurmCommand::Scontrol { action: ControlAction::Show { what, which }, oneliner, .. } => {
+            let (what, which) =
+                what.split_once('=').map_or((&*what, which), |(what, which)| (what, Some(which.to_owned())));
+            let text = show(client, own.as_ref(), &what.to_lowercase(), which).await?;
+            let text = if oneliner { text.replace("\n   ", " ").replace("\n\n", "\n") } else { text };
+            text.lines().map(str::to_owned).collect()
         }
     };
     let mut output = std::io::stdout().lock();
     lines.iter().try_for_each(|line| writeln!(output, "{}", terminal::printable_log_line(line)))?;
     Ok(ExitCode::SUCCESS)
+}
+
+async fn show(
+    client: &ClientArgs,
+    own: Option<&in_job::OwnJob>,
+    what: &str,
+    which: Option<String>,
+) -> anyhow::Result<String> {
+    if ["hostname", "hostnames", "hostlist"].contains(&what) {
+        let list =
+            which.or_else(|| std::env::var("SLURM_JOB_NODELIST").ok()).context("name a list of machines")?;
+        let names = slurm::hosts::expand(&list)?;
+        return Ok(if what == "hostlist" {
+            slurm::hosts::compress(names.iter().map(String::as_str))
+        } else {
+            names.join("\n")
+        });
+    }
+    ensure!(
+        ["job", "jobs", "jobid"].contains(&what),
+        "scontrol shows only job, hostnames and hostlist; sinfo lists partitions and machines"
+    );
+    let mut filter = RowFilter::default();
+    filter.jobs.extend(
+        which
+            .map(|id| id.parse::<slurm::values::SlurmId>())
+            .transpose()
+            .context("Invalid job id specified")?,
+    );
+    if let Some(job) = own.filter(|job| filter.jobs.iter().any(|id| job.has_id(id))) {
+        return Ok(job_details(&job.variables, None, local_clock()) + "\n");
+    }
+    let runs = list(&connection::master_client(client)?, &mut filter, false).await?;
+    let rows = filter.select(&runs);
+    ensure!(filter.jobs.is_empty() || !rows.is_empty(), "Invalid job id specified");
+    Ok(rows.iter().map(|row| job_details(&row.summary.labels, Some(row), local_clock()) + "\n").collect())
+}
+
+/// Leaves a request for the supervisor of each script.
+async fn send_signal(
+    master: &MasterClient,
+    mut filter: RowFilter,
+    name: &str,
+    to: &str,
+) -> anyhow::Result<ExitCode> {
+    let request = format!(
+        ": >\"$MESOS_SANDBOX\"/slurm/{}/{}.{to}",
+        in_job::SIGNALS_DIRECTORY,
+        name.parse::<WarningSignal>()?.signal.name()
+    );
+    let (runs, caller) =
+        (list(master, &mut filter, false).await?, master.get::<CallerInfo>("/v1/whoami").await?);
+    let rows =
+        Vec::from_iter(filter.select(&runs).into_iter().filter(|row| row.state == SlurmState::Running));
+    ensure!(filter.jobs.is_empty() || !rows.is_empty(), "no such job is running");
+    for (row, task) in rows.iter().filter_map(|row| Some((row, row.task?))) {
+        let is_own = row.summary.labels.get("SLURM_JOB_USER") == Some(&user_name(&caller));
+        ensure!(is_own || caller.role != "deploy", "job {} is not yours", row.number);
+        let Verb::Exec(args) =
+            Cli::try_parse_from(["clusterctl", "exec", "-T", &task.id, "sh", "-c", &request])?.verb
+        else {
+            unreachable!()
+        };
+        ensure!(
+            super::exec::run(master, args).await? == ExitCode::SUCCESS,
+            "job {} has not got the signal",
+            row.number
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn site(master: &MasterClient) -> anyhow::Result<(CallerInfo, Site)> {
+    let caller: CallerInfo = master.get("/v1/whoami").await?;
+    let policy = master.get::<Policies>(&super::access::policy_path(&caller.group)).await?.effective;
+    Ok((caller, Site { policy, agents: Some(master.get::<AgentList>("/v2/agents").await?.agents) }))
 }
 
 async fn sbatch(
@@ -120,11 +209,16 @@ async fn sbatch(
         Some(command) => format!("#!/bin/sh\n{command}\n"),
         None => text_file::read(given.command.first().map_or("-", String::as_str))?,
     };
-    let options = SubmitOptions::of_script(&script, &in_job::variables(), arguments).map_err(with_tip)?;
-    let job = create(master, &options, Some(script)).await?;
-    let run = start(master, &job).await?;
+    let options = SubmitOptions::of_script(&script, &in_job::variables(), arguments)?;
+    let (job, parameters) = create(master, &options, Some(script)).await?;
+    let run = start(master, &job, &serde_json::to_value(parameters)?).await?;
     let number = run.number.context("the run has no number")?;
-    terminal::print(&format!("{}{number}", if options.parsable { "" } else { "Submitted batch job " }));
+    match (options.parsable, options.given.get("clusters")) {
+        (true, _) => terminal::print(&number.to_string()),
+        _ if options.quiet => {}
+        (_, Some(cluster)) => terminal::print(&format!("Submitted batch job {number} on cluster {cluster}")),
+        (_, None) => terminal::print(&format!("Submitted batch job {number}")),
+    }
     if !options.wait {
         return Ok(ExitCode::SUCCESS);
     }
@@ -159,34 +253,53 @@ async fn create(
     master: &MasterClient,
     options: &SubmitOptions,
     script: Option<String>,
-) -> anyhow::Result<JobId> {
-    let caller: CallerInfo = master.get("/v1/whoami").await?;
+) -> anyhow::Result<(JobId, RunParameters)> {
+    let (caller, site) = site(master).await?;
+    let mut variables = in_job::variables();
+    variables.insert(
+        "SLURM_SUBMIT_HOST".to_owned(),
+        rustix::system::uname().nodename().to_string_lossy().into_owned(),
+    );
     require_0_5(master, "Slurm's commands").await?;
     let origin = SubmitOrigin {
         user: user_name(&caller),
         group: caller.group,
         directory: std::env::current_dir()?.display().to_string(),
         program: std::env::current_exe()?.canonicalize()?.display().to_string(),
-        variables: in_job::variables(),
+        variables,
         nonce: uuid::Uuid::new_v4().as_u64_pair().0,
     };
-    let mut job = job_of(options, script, &origin)?;
+    let mut notes = Vec::new();
+    let mut job = job_at(&site, options, script, &origin, &uuid::Uuid::new_v4().to_string(), &mut notes)?;
+    if options.dependency.is_some() || !job.roles.is_empty() {
+        require_0_6(master, "--dependency and several machines").await?;
+    }
+    let parameters = match &options.dependency {
+        Some(text) => {
+            slurm::dependency::parameters(text, &job, &list(master, &mut RowFilter::default(), true).await?)?
+        }
+        None => RunParameters::default(),
+    };
+    notes.iter().filter(|_| !options.quiet).for_each(|note| terminal::print_error(&format!("note: {note}")));
     // Slurm passes the umask on. Only setting it reads it.
     let mask = rustix::process::umask(rustix::fs::Mode::RWXO);
     rustix::process::umask(mask);
     job.run.cmd = job.run.cmd.take().map(|command| format!("umask {:03o}; {command}", mask.bits()));
-    check_machines(options, &job, &master.get::<AgentList>("/v2/agents").await?.agents)?;
     let document = serde_json::to_value(&job)?;
     match resending(async |_| master.execute(Method::POST, "/v1/jobs", Some(&document)).await).await {
         Err(error) if master.get::<JobInfo>(&format!("/v1/jobs/{}", job.id)).await.is_err() => {
             Err(error.into())
         }
-        _ => Ok(job.id),
+        _ => Ok((job.id, parameters)),
     }
 }
 
 /// Starts the one run of a new job.
-async fn start(master: &MasterClient, job: &JobId) -> Result<RunDetails, ClientError> {
+async fn start(
+    master: &MasterClient,
+    job: &JobId,
+    parameters: &serde_json::Value,
+) -> Result<RunDetails, ClientError> {
     let send = async |was_sent| {
         if was_sent {
             let runs: Vec<RunSummary> = master.get("/v1/runs?ended=true").await?;
@@ -194,7 +307,7 @@ async fn start(master: &MasterClient, job: &JobId) -> Result<RunDetails, ClientE
                 return Ok(started.run);
             }
         }
-        master.call(Method::POST, &format!("/v1/jobs/{job}/runs"), None).await
+        master.call(Method::POST, &format!("/v1/jobs/{job}/runs"), Some(parameters)).await
     };
     resending(send).await
 }
@@ -237,7 +350,12 @@ async fn list(
         .context("Slurm's commands need masters of 0.5 or later")
 }
 
-async fn interrupt(master: &MasterClient, mut filter: RowFilter, requeues: bool) -> anyhow::Result<ExitCode> {
+async fn interrupt(
+    master: &MasterClient,
+    mut filter: RowFilter,
+    requeues: bool,
+    is_quiet: bool,
+) -> anyhow::Result<ExitCode> {
     let runs = list(master, &mut filter, false).await?;
     let rows = filter.select(&runs);
     let missing = filter
@@ -269,8 +387,8 @@ async fn interrupt(master: &MasterClient, mut filter: RowFilter, requeues: bool)
     }
     match missing {
         Some(id) if requeues => bail!("job {} neither waits nor runs: submit it again", id.number),
-        Some(id) => terminal::print_error(&format!("warning: no job matches {}", id.number)),
-        None => {}
+        Some(id) if !is_quiet => terminal::print_error(&format!("warning: no job matches {}", id.number)),
+        _ => {}
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -93,11 +93,21 @@ impl CapturedEntry {
     }
 }
 
+/// Tells which paths are listed.
+pub(super) struct PathFilter(pub(super) Box<dyn Fn(&Path) -> bool + Send + Sync>);
+
+impl std::fmt::Debug for PathFilter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PathFilter")
+    }
+}
+
 /// The entries of a directory, as of the last [`Listing::refresh`].
 #[derive(Debug)]
 pub(super) struct Listing {
     pub(super) root: File,
     source: PathBuf,
+    filter: PathFilter,
     trusts_marks: bool,
     /// The file with the first walk, and the offsets in it by inode.
     first_walk: PathBuf,
@@ -119,12 +129,14 @@ impl Listing {
     pub(super) fn new(
         source: &Path,
         first_walk: PathBuf,
+        filter: PathFilter,
         mut is_kept: impl FnMut(&CapturedEntry) -> io::Result<bool>,
     ) -> io::Result<Self> {
         let mut out = BufWriter::new(File::create(&first_walk)?);
         let mut listing = Self {
             root: look_at(source).map_err(naming(source, Path::new("")))?,
             source: source.to_owned(),
+            filter,
             trusts_marks: i128::from(rustix::fs::statfs(source)?.f_type) != TMPFS_MAGIC,
             first_walk,
             offsets: Vec::new(),
@@ -290,6 +302,7 @@ impl Listing {
 
     fn find(&self, path: &Path) -> io::Result<Option<(File, Metadata)>> {
         match look_below(&self.root, path) {
+            _ if !self.filter.0(path) => Ok(None),
             Err(error) if is_gone(&error) => Ok(None),
             found => {
                 let handle = found.map_err(naming(&self.source, path))?;
@@ -322,7 +335,11 @@ impl Listing {
                 }
             }
             let Some(entry) = walk.next_entry()? else { return Ok(()) };
-            next = entry.look().map_err(naming(&source, &entry.path))?;
+            next = if self.filter.0(&entry.path) {
+                entry.look().map_err(naming(&source, &entry.path))?
+            } else {
+                None
+            };
             path = entry.path;
         }
     }

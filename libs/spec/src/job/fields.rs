@@ -32,6 +32,10 @@ const MEANINGS: &[(&str, &str)] = &[
     ),
     ("checkpoint.path", "Required. Its path in the sandbox."),
     ("checkpoint.intervalSeconds", "Time between two saves while the task runs; 300 without it."),
+    (
+        "checkpoint.marker",
+        "A file in it that the program writes last, by its path in the sandbox. Nothing is saved while a file beside or below it is newer.",
+    ),
     ("cpus", "Cores that are reserved for each task."),
     ("mem", "Memory that is reserved for each task, in MiB. A task that uses more is killed."),
     ("disk", "Space for the files of each task, in MiB; 0 is no limit."),
@@ -112,7 +116,7 @@ const MEANINGS: &[(&str, &str)] = &[
         "requeueInterrupted",
         "Whether a task does so after an eviction, a drain or the loss of its machine. Without it, only after an eviction. Metronome does not have this field.",
     ),
-    ("taskKillGracePeriodSeconds", "Time from SIGTERM to SIGKILL."),
+    ("taskKillGracePeriodSeconds", "Time from SIGTERM to SIGKILL; 3 without it, or 30 with a `checkpoint`."),
     ("maxRunSeconds", "A run that takes longer is stopped. Metronome does not have this field."),
     (
         "priority",

@@ -370,6 +370,12 @@ impl Job {
             || has_files
     }
 
+    /// Whether masters of 0.5 would lose a field, or not act on it.
+    pub fn has_fields_after_0_5(&self) -> bool {
+        self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.marker.is_some())
+            || !self.roles.is_empty() && self.run.restart.has_requeue_rules()
+    }
+
     /// Returns the job as Metronome's clients know it, without the fields of ours.
     pub fn without_extensions(&self) -> Cow<'_, Self> {
         let RunSpec { max_run_seconds, restart, .. } = self.run;

@@ -48,6 +48,16 @@ pub(super) fn violations(job: &Job) -> Vec<Violation> {
     if let Some(checkpoint) = &job.checkpoint {
         let path = parse(&checkpoint.path);
         require(path.is_some(), "/checkpoint/path", &relative);
+        let is_inside = |marker: &str| {
+            parse(marker)
+                .zip(path.as_ref())
+                .is_some_and(|(marker, path)| marker != *path && marker.starts_with(path))
+        };
+        require(
+            checkpoint.marker.as_deref().is_none_or(is_inside),
+            "/checkpoint/marker",
+            &format!("must be a file in the checkpoint, such as {}/done", checkpoint.path),
+        );
         let is_own = |path: PathBuf| {
             let volumes = job.run.volumes.iter().filter_map(|volume| sandbox_path(volume.container_path()));
             let mut mounts =

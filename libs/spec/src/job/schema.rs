@@ -141,8 +141,11 @@ pub(super) const JOB: Schema = Schema::Object(&[
 const RESULTS: &[SchemaField] =
     &[Optional("paths", Schema::List(&Schema::Text(1))), Optional("keepSeconds", Schema::Integer(1))];
 
-const CHECKPOINT: &[SchemaField] =
-    &[Required("path", Schema::Text(1)), Optional("intervalSeconds", Schema::Integer(1))];
+const CHECKPOINT: &[SchemaField] = &[
+    Required("path", Schema::Text(1)),
+    Optional("intervalSeconds", Schema::Integer(1)),
+    Optional("marker", Schema::Text(1)),
+];
 
 const ARRAY: &[SchemaField] = &[
     Optional("indexes", Schema::Text(1)),

@@ -140,12 +140,6 @@ pub(super) fn rules(job: &Job) -> Vec<Violation> {
     require(holds, "/run/restart/stopAfterSeconds", &message);
     let is_code = job.run.restart.requeue_exit_code.is_none_or(|code| code <= 255);
     require(is_code, "/run/restart/requeueExitCode", "must be at most 255");
-    let is_single = job.roles.is_empty() || !job.run.restart.has_requeue_rules();
-    require(
-        is_single,
-        "/run/restart",
-        "requeueExitCode and requeueInterrupted cannot be combined with roles",
-    );
     let runs = instance_runs(job);
     runs.iter().for_each(|(at, run)| container(run, at, !job.roles.is_empty(), &mut require));
     runs.iter().for_each(|(at, run)| other_containers(run, at, &mut require));

@@ -63,6 +63,10 @@ pub struct Policy {
     pub reachable_from: Option<Vec<String>>,
     /// The shared volumes of other groups that apps may mount, by their ids. Only masters judge them.
     pub volumes: Option<Vec<String>>,
+    /// The machines of Slurm's partitions, as `NAME=MACHINES`. Only `sbatch` and its kin read them.
+    pub partitions: Option<Vec<String>>,
+    /// The priorities of Slurm's `--qos`, as `NAME=PRIORITY`, likewise.
+    pub qos: Option<Vec<String>>,
 }
 
 base::tagged_fields!(Policy {
@@ -79,6 +83,8 @@ base::tagged_fields!(Policy {
     11 reachable_from = None;
     15 volumes = None;
     16 max_results = None;
+    17 partitions = None;
+    18 qos = None;
 });
 base::serde_as_tagged_fields!(Policy);
 
@@ -216,6 +222,8 @@ impl Policy {
             route_ports: list(&self.route_ports, &outer.route_ports),
             reachable_from: list(&self.reachable_from, &outer.reachable_from),
             volumes: list(&self.volumes, &outer.volumes),
+            partitions: list(&self.partitions, &outer.partitions),
+            qos: list(&self.qos, &outer.qos),
         }
     }
 

@@ -159,6 +159,11 @@ impl<'a> Template<'a> {
         self.0.members || self.0.primary_check.is_some()
     }
 
+    /// Whether its checkpoint has a marker, which those agents cannot read.
+    pub fn has_marker(self) -> bool {
+        self.0.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.marker.is_some())
+    }
+
     /// Whether it has a field that agents before protocol 10 would ignore.
     pub fn has_fields_after_0_4(self) -> bool {
         self.0.has_fields_after_0_4()

@@ -19,7 +19,9 @@ pub(super) fn job_problems(
     let failure = job_failure(state, entry).map(|(reason, since)| (Severity::Warning, reason, since));
     let waiting = || {
         let is_late = |at: Timestamp| now.millis_since(at) >= EXPECTED_MILLIS;
-        let mut late = state.runs_of(id).filter(|run| is_late(run.info.created_at) && !is_busy_array(run));
+        let mut late = state.runs_of(id).filter(|run| {
+            is_late(run.info.created_at) && !is_busy_array(run) && run.info.awaits.runs.is_empty()
+        });
         let (run, wait) = late.find_map(|run| Some((run, run_waits.room_reason(run)?)))?;
         let missing = run_waits.has_started(run).then(|| state.missing_instances(run));
         Some((Severity::Notice, ProblemReason::RunUnplaced { missing, wait }, run.info.created_at))
@@ -72,8 +74,11 @@ pub fn job_failure(state: &State, entry: &JobEntry) -> Option<(ProblemReason, Ti
     if let Some(attempt) = retried.find_map(|run| run.info.last_failure()) {
         return Some((ProblemReason::RunRetried { failure: attempt.message.to_string() }, attempt.ended_at));
     }
-    // One that has waited for an earlier run until it was too late says nothing of the job.
-    let last = entry.ended_runs().into_iter().find(|run| run.info.waited_for.is_none());
+    // One that has waited for another run in vain says nothing of the job.
+    let last = entry
+        .ended_runs()
+        .into_iter()
+        .find(|run| run.info.waited_for.is_none() && run.info.awaits.runs.is_empty());
     let last = last.filter(|run| is_failure(run.outcome))?;
     Some((ProblemReason::RunFailed { failure: last.reason().to_string() }, last.ended_at))
 }

@@ -68,6 +68,10 @@ pub(crate) async fn answer(
             cluster.read_barrier().await.map_err(unavailable)?;
             Ok(TransferBody::json(&cluster.state().checkpoint_for(&task)))
         }
+        StoreRequest::FindOwnCheckpoint { task } => {
+            cluster.read_barrier().await.map_err(unavailable)?;
+            Ok(TransferBody::json(&cluster.state().own_checkpoint_for(&task)))
+        }
         StoreRequest::Held => {
             // The agent deletes what is not in the answer, so a deposed leader must not give one.
             cluster.read_barrier().await.map_err(unavailable)?;

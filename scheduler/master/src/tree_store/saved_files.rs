@@ -22,6 +22,11 @@ pub(super) async fn save(cluster: &MasterContext, agent: &AgentId, request: Save
     let replaced = state.check_save(&save).map_err(|reason| refused(&reason))?;
     let obsolete =
         replaced.filter(|_| save.files.is_checkpoint).map(|(key, record, _)| (key.clone(), record.clone()));
+    let has_safe_one = save.files.is_checkpoint
+        && state
+            .saved_of_run(&save.files.run)
+            .iter()
+            .any(|(_, record, files)| files.is_checkpoint && record.holders.len() > 1);
     let others = other_holders(cluster, &state, &save.key, agent);
     drop(state);
     let (own, copied) = tokio::join!(
@@ -32,7 +37,7 @@ pub(super) async fn save(cluster: &MasterContext, agent: &AgentId, request: Save
     match copied {
         Ok(other) => save.holders.extend(other),
         // A single copy would be lost with the task's machine, so it is no substitute for two.
-        Err(error) if obsolete.as_ref().is_some_and(|(_, record)| record.holders.len() > 1) => {
+        Err(error) if has_safe_one => {
             return Err(error);
         }
         // Upkeep adds the second copy when it can.
@@ -50,7 +55,8 @@ pub(super) async fn save(cluster: &MasterContext, agent: &AgentId, request: Save
 
 /// Returns the command for those tasks of a request that the agent still has.
 fn describe(state: &State, agent: &AgentId, request: SaveRequest) -> Option<SaveTree> {
-    let SaveRequest { key, bytes, tasks, paths, is_checkpoint, extends } = request;
+    let SaveRequest { key, bytes, tasks, paths, is_checkpoint, extends, is_doubtful } = request;
+    let is_doubtful = is_doubtful && state.feature_level().since_0_6();
     let run = state.runs.get(tasks.first()?.run()?).filter(|run| run.job.id.path() == key.group.as_str())?;
     let describe_task = |id: &TaskId| {
         let task = state.tasks.get(id).filter(|task| task.agent == *agent)?;
@@ -63,8 +69,16 @@ fn describe(state: &State, agent: &AgentId, request: SaveRequest) -> Option<Save
     };
     let tasks = tasks.iter().filter_map(describe_task).collect();
     let keep_seconds = run.job.results.clone().unwrap_or_default().keep_seconds;
-    let files = SavedFiles { run: run.info.id.clone(), is_checkpoint, paths, keep_seconds, tasks };
-    Some(SaveTree { key, bytes, holders: vec![agent.clone()], files, extends })
+    let files = SavedFiles {
+        run: run.info.id.clone(),
+        is_checkpoint,
+        paths,
+        keep_seconds,
+        tasks,
+        generation: 0,
+        is_previous: false,
+    };
+    Some(SaveTree { key, bytes, holders: vec![agent.clone()], files, extends, is_doubtful })
 }
 
 /// Returns the candidates for the second copy, those on other machines first.

@@ -27,6 +27,7 @@ mod failed_agents;
 mod failing_tasks;
 mod gangs;
 mod ingress_backends;
+mod inputs;
 mod kill_delay;
 #[doc(hidden)]
 pub mod kill_selection;

@@ -44,6 +44,9 @@ enum JobItem {
 pub struct RunQueue {
     /// The runs with roles that wait for another run of their job.
     followers: BTreeSet<RunId>,
+    /// For each run, those that wait for its start or its end.
+    awaiting: BTreeMap<RunId, BTreeSet<RunId>>,
+    pub(super) inputs: super::inputs::InputCaches,
     timers: BTreeSet<(Timestamp, JobItem)>,
     timer_of: BTreeMap<JobItem, Timestamp>,
     /// Runs that no agent could take when they were last tried, and why.
@@ -59,6 +62,7 @@ impl RunQueue {
     pub(super) fn mark_all_dirty(&mut self, state: &State) {
         self.timers.clear();
         self.timer_of.clear();
+        self.awaiting.clear();
         let jobs = state.jobs.keys().cloned().map(JobItem::Job);
         let runs = state.runs.keys().cloned().map(JobItem::Run);
         jobs.chain(runs).for_each(|item| self.examine(item));
@@ -113,8 +117,12 @@ impl RunQueue {
     pub(super) fn on_event(&mut self, event: &Event) {
         match event {
             Event::JobChanged { id } => self.examine(JobItem::Job(id.clone())),
-            Event::RunChanged { run } => self.examine(JobItem::Run(run.info.id.clone())),
+            Event::RunChanged { run } => {
+                self.wake_awaiting(&run.info.id);
+                self.examine(JobItem::Run(run.info.id.clone()));
+            }
             Event::RunEnded { run } => {
+                self.wake_awaiting(&run.info.id);
                 self.end_wait(&run.info.id);
                 self.set_timer(JobItem::Run(run.info.id.clone()), None);
                 // The next run of a job with roles waits for this end.
@@ -128,7 +136,11 @@ impl RunQueue {
                 woken.for_each(|id| self.examine(JobItem::Run(id)));
             }
             Event::TaskPlaced { task } => {
-                task.id.run().into_iter().for_each(|run| self.end_wait(run));
+                if let Some(run) = task.id.run() {
+                    self.end_wait(run);
+                    self.wake_awaiting(run);
+                    self.inputs.note(task);
+                }
                 self.examine_run_of(task);
             }
             Event::TaskHealth { task, .. } if task.failed_check().is_some() => self.examine_run_of(task),
@@ -151,6 +163,10 @@ impl RunQueue {
     /// Returns the time at which the next job or run has to be examined.
     pub fn next_due(&self) -> Option<Timestamp> {
         self.timers.first().map(|(at, _)| *at)
+    }
+
+    fn wake_awaiting(&mut self, awaited: &RunId) {
+        self.awaiting.remove(awaited).into_iter().flatten().for_each(|run| self.examine(JobItem::Run(run)));
     }
 
     fn examine_run_of(&mut self, task: &Task) {
@@ -246,6 +262,10 @@ pub(super) fn examine_due(
         let is_proposed = actions.command.is_some() || taken.has_any || taken.is_partial;
         builder.jobs.extend(actions.command);
         if let JobItem::Run(id) = &item {
+            let awaited = state.runs.get(id).into_iter().flat_map(|run| &run.info.awaits.runs);
+            for (other, _) in awaited.filter(|(other, _)| state.runs.contains_key(other)) {
+                queue.awaiting.entry(other.clone()).or_default().insert(id.clone());
+            }
             match state.runs.get(id).filter(|_| actions.is_waiting) {
                 Some(run) => join_queue(state, waiting, run),
                 None => waiting.leave(&id.clone().into()),
@@ -332,6 +352,15 @@ fn examine_run(
     settings: &ControlSettings,
 ) -> RunActions {
     let stop = |reason| RunActions::propose(JobCommand::Stop { run: run.info.id.clone(), reason });
+    if let Some((first, _)) = run.info.awaits.runs.first() {
+        return match state.still_awaited(&run.info.awaits).as_ref() == Some(&run.info.awaits) {
+            true => RunActions {
+                wait: Some(PlacementReason::Awaits(Some(first.clone())).into()),
+                ..RunActions::default()
+            },
+            false => RunActions::propose(JobCommand::ReviewAwaited { run: run.info.id.clone() }),
+        };
+    }
     let seconds_after =
         |at: Timestamp, seconds: u32| clock_jumps.on_current_clock(at).plus_seconds(seconds.into());
     let too_long = run.info.started_at.zip(run.job.run.max_run_seconds);

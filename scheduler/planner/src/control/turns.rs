@@ -148,7 +148,8 @@ impl<'a> RunTurns<'a> {
         let failed = run.info.attempts.iter().rev().map(|attempt| (attempt.agent.clone(), 1));
         let failed: Vec<FailedAgent> = failed.take(AGENTS_MAX).collect();
         let tasks = [TaskDemand { app, count: 1 }];
-        let demand = Demand::new(DemandKind::Run, Priority::RUN, &tasks);
+        let near = self.runs.inputs.agents_for(self.state, run);
+        let demand = Demand { near: &near, ..Demand::new(DemandKind::Run, Priority::RUN, &tasks) };
         let mut result = pass.place(turn, demand, runs::limit_millis(run), &failed);
         if let Some(Placement { agent, host_ports, devices, .. }) = result.placements.pop() {
             self.runs.confirm(id, self.options.now);
@@ -178,7 +179,8 @@ impl<'a> RunTurns<'a> {
         let failed = latest.filter(|attempt| attempt.state != TaskState::Finished);
         let failed: Vec<FailedAgent> = failed.map(|attempt| (attempt.agent.clone(), 1)).collect();
         let tasks = [TaskDemand { app: app.clone(), count: 1 }];
-        let demand = Demand::new(DemandKind::Run, Priority::RUN, &tasks);
+        let near = self.runs.inputs.agents_for(self.state, run);
+        let demand = Demand { near: &near, ..Demand::new(DemandKind::Run, Priority::RUN, &tasks) };
         let mut result = pass.place(turn, demand, runs::limit_millis(run), &failed);
         let Some(Placement { agent, host_ports, devices, .. }) = result.placements.pop() else {
             let reason = self.reason(&result);
@@ -211,8 +213,9 @@ impl<'a> RunTurns<'a> {
             return pass.postpone(turn);
         }
         let (failed, unplaced_before) = (gangs::failed_agents(run), self.unplaced.len());
+        let near = self.runs.inputs.agents_for(state, run);
         for part in parts {
-            let (demand, count) = (part.demand(), part.count());
+            let (demand, count) = (Demand { near: &near, ..part.demand() }, part.count());
             self.instances_count += count;
             let mut result = pass.place(turn, demand, runs::limit_millis(run), &failed);
             if !result.placements.is_empty() {

@@ -78,12 +78,14 @@ pub struct Demand<'a> {
     pub tasks: &'a [TaskDemand],
     /// Whether it takes no place unless it gets all.
     pub needs_all: bool,
+    /// The agents that have its input, with the bytes that each has. Those with room are tried first.
+    pub near: &'a [(AgentId, u64)],
 }
 
 impl<'a> Demand<'a> {
     /// Returns the demand for as many of these tasks as fit.
     pub fn new(kind: DemandKind, priority: Priority, tasks: &'a [TaskDemand]) -> Self {
-        Self { priority, kind, with_data: &[], tasks, needs_all: false }
+        Self { priority, kind, with_data: &[], tasks, needs_all: false, near: &[] }
     }
 
     /// Returns the definitions of its tasks, each with their number, in the order in which they are placed.

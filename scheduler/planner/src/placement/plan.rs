@@ -9,7 +9,7 @@ use base::time::Timestamp;
 use mutants::Mutant;
 use spec::task::template::Template;
 use state::agent_condition::AgentConditions;
-use state::feasibility::{AppTaskCounts, Requirements};
+use state::feasibility::{Allocated, AppTaskCounts, Requirements};
 use state::{Placement, State};
 
 use super::agent_index::AgentIndex;
@@ -225,7 +225,14 @@ impl<'a> Planner<'a> {
             if lacks_place(&self.plan) {
                 break;
             }
-            self.place_with_peers(tasks, demand.requirements_of(self.state, &tasks.app));
+            let requirements = demand.requirements_of(self.state, &tasks.app);
+            // A role must not take the machine that a later one needs.
+            if demand.near.is_empty() || demand.tasks.len() > 1 {
+                self.place_with_peers(tasks, requirements);
+            } else {
+                let homes = self.suitable(demand.near, &requirements);
+                self.place_template(tasks, requirements, &homes);
+            }
         }
         let is_kept = !lacks_place(&self.plan);
         self.index.end_trial(is_kept);
@@ -236,6 +243,28 @@ impl<'a> Planner<'a> {
             self.plan.placements.clear();
         }
         std::mem::take(&mut self.plan)
+    }
+
+    /// Returns the agents with a task's input that have room, and that no score would avoid. Those with the most come first.
+    fn suitable(&mut self, near: &[(AgentId, u64)], requirements: &Requirements) -> Vec<AgentId> {
+        self.index.select_capacity(requirements.is_best_effort, self.options.now);
+        let asked = &requirements.amounts.resources;
+        let mut ranked = Vec::from_iter(near.iter().filter_map(|(agent, bytes)| {
+            let at =
+                self.index.position_of(agent).filter(|at| self.index.has_resources(requirements, *at))?;
+            let load = self.index.load(at);
+            let is_avoided = self.failed.iter().any(|(failed, _)| failed == agent)
+                || asked.gpus == 0 && load.available.resources.gpus > 0
+                || load.lacking_mib(asked.mem_mib) > 0
+                || requirements
+                    .check(self.index.view(at), &AppTaskCounts::default(), Allocated::Any)
+                    .is_err();
+            (!is_avoided).then(|| {
+                (Reverse(*bytes), self.options.policy.score(load, asked, &Default::default()), agent)
+            })
+        }));
+        ranked.sort_unstable();
+        ranked.into_iter().map(|(.., agent)| agent.clone()).collect()
     }
 
     /// Like [`Self::place_template`], on the machine that the app has to share with others, or else on that of its project.

@@ -33,6 +33,9 @@ pub enum PlacementReason {
     WithoutOldTask(Box<Self>),
     #[error("run {0} has to end first")]
     AfterRun(RunId),
+    /// The first of the runs that its request has named, unless that is hidden.
+    #[error("it depends on {}", .0.as_ref().map_or_else(|| "another run".to_owned(), |run| format!("run {run}")))]
+    Awaits(Option<RunId>),
     #[error("{0}")]
     OverMaximum(OverMaximum),
     /// The number of tasks that have to stop.
@@ -53,6 +56,7 @@ impl PlacementReason {
                 examples.for_each(|(_, reason)| reason.hide_outside(group));
             }
             Self::Gang(_, reason) | Self::WithoutOldTask(reason) => reason.hide_outside(group),
+            Self::Awaits(run) => _ = run.take_if(|run| !group.contains(&run.job.path())),
             // The run is one of the same job, and the group encloses what waits.
             Self::NoAgent
             | Self::AfterRun(_)

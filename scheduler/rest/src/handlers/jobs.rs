@@ -7,7 +7,7 @@ use api::{JobPlan, JobQueue, JobsInfo, QueuedRun, RunDetails, RunParameters};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use base::ids::{JobId, Owner, RunId};
-use base::limits::JOB_DEPENDENTS_MAX;
+use base::limits::{DEPENDENCIES_MAX, JOB_DEPENDENTS_MAX};
 use bytes::Bytes;
 use diagnosis::reasons::RunWait;
 use diagnosis::waits::{RunWaits, job_shortfall};
@@ -376,7 +376,25 @@ pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
     let (parameters, is_attached) =
         (read_parameters(body)?, request.query.flag("attach", false) && level.since_0_4());
     let only_failed = request.query.flag("failed", false);
-    let command = Command::Job(RunRequest { job, is_attached, env: parameters.env, only_failed }.into());
+    let RunParameters { env, resume, after, after_any } = parameters;
+    let resumes = serde_json::from_value(json!(resume))
+        .map_err(|error| ApiError::unprocessable(format!("resume: {error}")))?;
+    if after.len() > DEPENDENCIES_MAX {
+        return Err(ApiError::unprocessable(format!(
+            "after: a run can wait for at most {DEPENDENCIES_MAX} others"
+        )));
+    }
+    let runs = after.iter().map(|it| {
+        let milestone = serde_json::from_value(json!(it.until)).ok()?;
+        Some((it.run.parse().ok()?, state::RunCondition { milestone, index: it.index }))
+    });
+    let runs = runs.collect::<Option<_>>().ok_or_else(|| {
+        ApiError::unprocessable(
+            "after: each needs a `run` as JOB/RUN, and `until` as START, END, SUCCESS or FAILURE",
+        )
+    })?;
+    let awaits = state::AwaitedRuns { runs, needs_one: after_any && !after.is_empty() };
+    let command = Command::Job(RunRequest { job, is_attached, env, only_failed, resumes, awaits }.into());
     let run = match changes::propose(api, command).await? {
         Outcome::RunStarted { id } => id,
         Outcome::Refused(refusal) => return Err(refusal.into()),
@@ -402,9 +420,29 @@ fn run_details(state: &State, id: &RunId, fields: FieldSet) -> ApiResult<RunDeta
     }
 }
 
+/// Numbers are easily mistyped, so a run that has one is left to its submitter and to operators.
+fn check_submitter(api: &ApiContext, request: &ApiRequest, id: &RunId) -> ApiResult<()> {
+    let state = api.cluster.unrestricted().state();
+    let numbered = state.runs.get(id).filter(|run| run.info.number.is_some());
+    let (Some(run), Ok(client)) = (numbered, &request.principal) else { return Ok(()) };
+    let owner = &run.info.submitter;
+    let user = state.access.tokens.get(&client.name).and_then(|token| token.unix_user.clone());
+    if client.role >= state::AccessRole::Operate
+        || client.name == owner.name
+        || user.is_some() && user == owner.unix_user
+    {
+        return Ok(());
+    }
+    Err(ApiError::forbidden(format!(
+        "The run was submitted by {}. Only they or an operator may end it",
+        owner.name
+    )))
+}
+
 /// Stops a run, and responds when it has ended. A run that takes longer is shown as it is.
 pub(crate) async fn stop(api: &ApiContext, request: &ApiRequest, job: &str, run: &str) -> ApiResult {
     let id = run_id(&job_id(job)?, run)?;
+    check_submitter(api, request, &id)?;
     let stop = execute(api, JobCommand::Stop { run: id.clone(), reason: StopReason::Requested });
     changes::until_done(api, async { stop.await.map(drop) }, |state| !state.runs.contains_key(&id)).await?;
     Ok(response::ok(&run_details(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
@@ -413,6 +451,7 @@ pub(crate) async fn stop(api: &ApiContext, request: &ApiRequest, job: &str, run:
 /// Cancels or requeues a run or some of its indexes, and responds without waiting for their tasks.
 pub(crate) async fn interrupt(api: &ApiContext, request: &ApiRequest, job: &str, run: &str) -> ApiResult {
     let id = run_id(&job_id(job)?, run)?;
+    check_submitter(api, request, &id)?;
     let indexes = request.query.get("indexes").map(str::parse).transpose();
     let indexes = indexes.map_err(|error| ApiError::bad_request(format!("indexes: {error}")))?;
     let requeues = request.query.flag("requeue", false);

@@ -32,18 +32,28 @@ const FIRST_PART_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) async fn stream(api: &ApiContext, request: &ApiRequest, task: &str) -> ApiResult {
     let state = api.cluster.state();
     let id = asked_container(&state, task, &request.query)?;
-    let agent = agent_of(&state, &id.of_container(0), request.query.get("agent"))?;
+    let agent = agent_of(&state, &id.of_container(0), request.query.get("agent"));
     let log = log_request(id, &request.query, clock::now())?;
     let (has_positions, unread) = (log.has_positions, api.client_limits.unread_bytes(request, &state));
     drop(state);
-    let mut queue = api.cluster.open_task_stream(agent, StreamSource::Log(log), Some(unread)).await?;
-    let first = match tokio::time::timeout(FIRST_PART_TIMEOUT, queue.recv()).await {
-        Ok(Some(first)) => first?,
-        Ok(None) | Err(_) => Vec::new(),
+    let from_agent = async {
+        let mut queue =
+            api.cluster.open_task_stream(agent?, StreamSource::Log(log.clone()), Some(unread)).await?;
+        let first = match tokio::time::timeout(FIRST_PART_TIMEOUT, queue.recv()).await {
+            Ok(Some(first)) => first?,
+            Ok(None) | Err(_) => Vec::new(),
+        };
+        let parts = stream::once(async { Ok(first) }).chain(remaining_parts(queue, api.stream_end(request)));
+        let body = parts.map(|part: StreamPart| part.map(Bytes::from).map_err(std::io::Error::other));
+        ApiResult::Ok(Body::from_stream(body.boxed()))
     };
-    let parts = stream::once(async { Ok(first) }).chain(remaining_parts(queue, api.stream_end(request)));
-    let body = parts.map(|part: StreamPart| part.map(Bytes::from).map_err(std::io::Error::other));
-    let response = response::plain(StatusCode::OK, Body::from_stream(body.boxed()));
+    let body = match from_agent.await {
+        Ok(body) => body,
+        Err(error) => {
+            Body::from_stream(super::results::read_log(api, &log).await.ok_or(error)?.into_stream())
+        }
+    };
+    let response = response::plain(StatusCode::OK, body);
     let kind = if has_positions { "application/octet-stream" } else { "text/plain; charset=utf-8" };
     let response = response::with_header(response, header::CONTENT_TYPE, kind);
     Ok(response::with_header(response, HeaderName::from_static("x-content-type-options"), "nosniff"))

@@ -1,6 +1,6 @@
 //! The JSON of the policy of a group. A field that is absent leaves its decision to the group around it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::PolicyInfo;
 use base::ids::GroupId;
@@ -32,6 +32,8 @@ pub(crate) fn policy_info(policy: &Policy, limits: &GroupLimits) -> PolicyInfo {
         reachable_from,
         max_priority,
         volumes: policy.volumes.clone(),
+        partitions: policy.partitions.clone(),
+        qos: policy.qos.clone(),
         max_results: policy.max_results,
         max_tasks: tasks,
         max_cpus: cpus,
@@ -94,6 +96,13 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
             route_ports: policy.route_ports,
             reachable_from: policy.reachable_from,
             volumes: policy.volumes,
+            partitions: by_name(
+                policy.partitions,
+                "partitions",
+                "gpu=node[1-4], gpu=ATTRIBUTE:VALUE or all=*",
+                slurm::site::is_selector,
+            )?,
+            qos: by_name(policy.qos, "qos", "high=10", |value| value.parse::<i32>().is_ok())?,
             max_priority: policy.max_priority,
             max_results: policy.max_results,
         },
@@ -105,6 +114,25 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
             gpus: policy.max_gpus,
         },
     })
+}
+
+/// Checks entries of the form `NAME=VALUE`, and keeps the last of each name unless its value is empty.
+fn by_name(
+    entries: Option<Vec<String>>,
+    field: &str,
+    example: &str,
+    is_value: fn(&str) -> bool,
+) -> ApiResult<Option<Vec<String>>> {
+    let Some(entries) = entries else { return Ok(None) };
+    let mut named = BTreeMap::new();
+    for entry in &entries {
+        match entry.split_once('=').filter(|(name, _)| slurm::hosts::is_name(name)) {
+            Some((name, "")) => named.remove(name),
+            Some((name, value)) if is_value(value) => named.insert(name, entry.clone()),
+            _ => return Err(ApiError::unprocessable(format!("{field}: write '{entry}' like {example}"))),
+        };
+    }
+    Ok(Some(named.into_values().collect()))
 }
 
 /// Clients ignore the fields that they do not know. A master must not: a misspelt one would leave something allowed.
@@ -141,11 +169,16 @@ mod tests {
         let shown = json!(policy_info(&second.policy, &second.limits));
         let expected = json!({"hostPaths": ["/srv"], "images": ["a"], "fetch": ["b", "c"], "maxCpus": 2.5});
         assert_eq!(shown, expected);
+        let names = changed(&first, &json!({"qos": ["a=1", "b=2", "a=3", "b="]})).unwrap();
+        assert_eq!(names.policy.qos.unwrap(), ["a=3"]);
         for wrong in [
             json!([]),
             json!({"allowRoot": {"add": []}}),
             json!({"images": {"remove": ["a"]}}),
             json!({"root": true}),
+            json!({"qos": ["high"]}),
+            json!({"qos": ["high=x"]}),
+            json!({"partitions": ["gpu=n[2-"]}),
             json!({"hostPaths": ["srv"]}),
             json!({"hostPaths": ["/a/../b"]}),
         ] {

@@ -577,6 +577,7 @@ impl From<JobRefusal> for ApiError {
             | JobRefusal::ActiveRuns
             | JobRefusal::ArrayActive
             | JobRefusal::NoFailedIndexes
+            | JobRefusal::NotResumable(_)
             | JobRefusal::OtherIndexes
             | JobRefusal::Dependents { .. }
             | JobRefusal::DependentsElsewhere { .. }

@@ -137,7 +137,10 @@ impl ApplyContext<'_> {
             | JobCommand::SetSchedule { job, .. }
             | JobCommand::RemoveSchedule { job, .. }
             | JobCommand::Start { job, .. } => self.check_path(&job.path()),
-            JobCommand::StartWith(request) => self.check_path(&request.job.path()),
+            JobCommand::StartWith(request) => {
+                let awaited = request.awaits.runs.iter().map(|(run, _)| &run.job);
+                awaited.chain([&request.job]).try_for_each(|job| self.check_path(&job.path()))
+            }
             JobCommand::Stop { run, .. } | JobCommand::Interrupt { run, .. } => {
                 self.check_path(&run.job.path())
             }
@@ -328,6 +331,8 @@ impl State {
         Policy {
             max_priority: None,
             max_results: None,
+            partitions: None,
+            qos: None,
             route_ports: None,
             reachable_from: None,
             volumes: None,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::ids::{RunId, TaskId};
+use base::time::Timestamp;
 use mutants::Mutant;
 use spec::app::App;
 use spec::job::InstanceIdentity;
@@ -58,7 +59,9 @@ impl ApplyContext<'_> {
         let has_all = !run.needs_all_places() || places.len() == self.state.missing_instances(run) as usize;
         let is_mutant =
             mutants::is_enabled(Mutant::PartialGang) || mutants::is_enabled(Mutant::SecondInstance);
-        let must_wait = self.state.run_before(run).is_some() || self.state.group_without_room(run).is_some();
+        let must_wait = !run.info.awaits.runs.is_empty()
+            || self.state.run_before(run).is_some()
+            || self.state.group_without_room(run).is_some();
         if run.is_ending() || !has_all && !is_mutant || must_wait {
             return Err(None);
         }
@@ -223,12 +226,19 @@ impl ApplyContext<'_> {
             return self.end_if_idle(id);
         }
         let (attempt, is_dropped) = (self.attempt_of(task, ending), ending.state == TaskState::Dropped);
-        let mut is_placed_anew = false;
+        let (now, mut is_placed_anew, mut requeued_at) = (self.state.now, false, None);
         let changed = self.change_run(id, |run| {
             run.info.add_attempt(attempt.clone());
             is_placed_anew = is_dropped && !run.is_ending() && run.record_drop();
+            let is_open =
+                run.gang.as_ref().is_some_and(|gang| !gang.has_failed && !gang.is_complete(&run.job));
+            if is_open && run.job.run.restart.has_requeue_rules() {
+                requeued_at = run.take_requeue(task, ending, now);
+            }
         });
-        if run.is_ending() {
+        if let Some(at) = requeued_at {
+            self.requeue_gang(id, at, KillReason::PeerFailed);
+        } else if run.is_ending() {
             self.end_if_idle(id);
         } else if is_placed_anew {
             // The others have not seen it, and go on.
@@ -242,6 +252,16 @@ impl ApplyContext<'_> {
         } else {
             self.start_roles(id);
         }
+    }
+
+    /// Returns all instances to the queue, without a failure and with a new time limit.
+    pub(super) fn requeue_gang(&mut self, id: &RunId, at: Timestamp, reason: KillReason) {
+        self.change_run(id, |run| {
+            (run.stop, run.retry_at) = (None, Some(at));
+            run.record_eviction();
+            run.restart_clock();
+        });
+        self.restart_instances(id, Goal::Decommissioned, reason);
     }
 
     /// Whether an agent without a leader has ended the task (`stopAfterSeconds`), which is no failure if the run may start it
@@ -310,13 +330,19 @@ impl ApplyContext<'_> {
     /// false if the task belongs to no run with roles, or if the run may not restart it: then its end is a failure.
     pub(super) fn move_instance(&mut self, task: &TaskId) -> bool {
         let Some((id, task)) = task.run().zip(self.state.tasks.get(task).cloned()) else { return false };
-        let may_move = |run: &Arc<Run>| may_restart(run, &task) && !run.is_ending();
+        let requeues =
+            self.state.runs.get(id).is_some_and(|run| run.job.run.restart.requeue_interrupted == Some(true));
+        let may_move = |run: &Arc<Run>| (requeues || may_restart(run, &task)) && !run.is_ending();
         let Some(identity) = task.identity.as_ref().filter(|_| self.state.runs.get(id).is_some_and(may_move))
         else {
             return false;
         };
         if task.goal != Goal::Running || task.waits_to_start {
             return false;
+        }
+        if requeues {
+            self.requeue_gang(id, self.state.now, KillReason::Drained);
+            return true;
         }
         let mut are_all = false;
         self.change_run(id, |run| are_all = run.record_planned_restart(identity.rank));

@@ -60,6 +60,7 @@ impl ApplyContext<'_> {
             JobCommand::Place(placements) => self.place_runs(&placements),
             JobCommand::PlaceGang(placement) => self.place_gang(&placement),
             JobCommand::ContinueGang { run } => self.continue_gang(&run),
+            JobCommand::ReviewAwaited { run } => self.review_awaited(&run)?,
             JobCommand::EvictGang { run } => self.evict_gang(&run),
             JobCommand::TimeOut { tasks } => self.time_out_indexes(&tasks),
             JobCommand::Miss { job, starts } => self.miss_starts(&job, starts),

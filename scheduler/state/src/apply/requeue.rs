@@ -23,6 +23,25 @@ impl ApplyContext<'_> {
         requeues: bool,
     ) -> Result<(), JobRefusal> {
         let run = self.state.runs.get(id).cloned().ok_or_else(|| JobRefusal::NoRun(id.clone()))?;
+        if run.gang.is_some() && indexes.is_none() && self.state.feature_level().since_0_6() {
+            if !requeues {
+                let tasks = Vec::from_iter(self.state.tasks_of_run(id).map(|task| task.id.clone()));
+                tasks
+                    .iter()
+                    .for_each(|task| self.set_goal(task, Goal::Decommissioned, KillReason::Cancelled));
+                // This overrides a time limit, after which a task could ask to be requeued.
+                self.change_run(id, |run| _ = run.stop.take_if(|reason| *reason == StopReason::TooLong));
+                return self.stop_run(id, StopReason::Requested);
+            }
+            if !run.is_ending() {
+                self.requeue_gang(
+                    id,
+                    self.state.now.plus_millis(REQUEUE_DELAY_MILLIS),
+                    KillReason::Requested,
+                );
+            }
+            return Ok(());
+        }
         if run.gang.is_some() || run.job.array.as_ref().is_some_and(|array| array.batch.is_some()) {
             return Err(JobRefusal::Indivisible);
         }

@@ -24,6 +24,8 @@ use crate::model::{
 
 /// Longer messages of attempts are truncated, since they are kept with the run.
 const MESSAGE_BYTES_MAX: usize = 512;
+/// Time for a program to save its checkpoint after SIGTERM, unless its job names one.
+const CHECKPOINT_GRACE_SECONDS: u32 = 30;
 /// The characters at the end of a run's name, and their number.
 const NAME_CHARACTERS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 const NAME_CHARACTERS_COUNT: u32 = 5;
@@ -41,7 +43,33 @@ impl ApplyContext<'_> {
         if request.only_failed {
             self.unfinished_indexes(job)?;
         }
-        self.create_run(request, None, None).ok_or_else(|| JobRefusal::NoJob(job.clone()))
+        if let Some((unknown, _)) =
+            request.awaits.runs.iter().find(|(run, _)| self.state.run_info(run).is_none())
+        {
+            return Err(JobRefusal::NoRun(unknown.clone()));
+        }
+        let inherited =
+            request.resumes.map(|choice| self.state.checkpoints_to_resume(job, choice)).transpose()?;
+        let id = self.create_run(request, None, None).ok_or_else(|| JobRefusal::NoJob(job.clone()))?;
+        let info = self.state.runs[&id].info.clone();
+        for (key, position, mut files) in inherited.unwrap_or_default() {
+            files.run = id.clone();
+            files.tasks[0].instance = info.task_id(position, 1).instance.uuid;
+            Arc::make_mut(&mut self.state.store.trees[&key]).saved = Some(files.into());
+            self.use_tree(&key);
+        }
+        Ok(id)
+    }
+
+    pub(super) fn review_awaited(&mut self, id: &RunId) -> Result<(), JobRefusal> {
+        let Some(run) = self.state.runs.get(id) else { return Ok(()) };
+        let Some(open) = self.state.still_awaited(&run.info.awaits) else {
+            return self.stop_run(id, StopReason::NotStarted);
+        };
+        if let Some(run) = self.change_run(id, |run| run.info.awaits = open) {
+            self.emit(Event::RunChanged { run });
+        }
+        Ok(())
     }
 
     /// Returns the group whose limit another run of a job would exceed, with the limit in words.
@@ -141,6 +169,7 @@ impl ApplyContext<'_> {
             evictions: Vector::new(),
             array: array.map(Arc::new),
             submitter,
+            awaits: request.awaits.clone(),
         };
         let (gang, mut saved) = (Gang::of(&entry.job), entry.job.clone());
         if !request.env.is_empty() {
@@ -152,6 +181,12 @@ impl ApplyContext<'_> {
         }
         if let Some(user) = &info.submitter.unix_user {
             Arc::make_mut(&mut saved).run.bound_user = Some(user.to_string());
+        }
+        if saved.checkpoint.is_some() && self.state.feature_level().since_0_6() {
+            Arc::make_mut(&mut saved)
+                .run
+                .task_kill_grace_period_seconds
+                .get_or_insert(CHECKPOINT_GRACE_SECONDS);
         }
         let pushed = saved.with_pushed_images(|name| self.state.pushed_image(&job.path(), name));
         let run = Arc::new(Run {
@@ -235,6 +270,7 @@ impl ApplyContext<'_> {
         let is_waiting = |run: &&Arc<Run>| {
             run.stop.is_none()
                 && run.gang.is_none()
+                && run.info.awaits.runs.is_empty()
                 && self.state.lacks_task(run)
                 && self.state.group_without_room(run).is_none()
         };

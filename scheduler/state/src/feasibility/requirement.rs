@@ -85,7 +85,8 @@ impl Requirement {
             || template.has_recent_fields())
         .then_some(CONTAINERS_SINCE);
         let protocol = template.has_fields_after_0_4().then_some(POD_SIDECARS_SINCE).or(protocol);
-        let protocol = template.is_replicated().then_some(MEMBERS_SINCE).or(protocol);
+        let protocol =
+            (template.is_replicated() || template.has_marker()).then_some(MEMBERS_SINCE).or(protocol);
         let protocol =
             protocol.or(template.is_indexed().then_some(ROLES_SINCE)).map(RequirementKind::Protocol);
         let kinds = std::iter::once(role).chain(template.runtimes().map(RequirementKind::Runtime));
@@ -252,7 +253,7 @@ impl Requirement {
                 )
             }
             RequirementKind::Protocol(MEMBERS_SINCE) => {
-                "members and primaryCheck need an agent of 0.6 or later".to_owned()
+                "members, primaryCheck and checkpoint.marker need an agent of 0.6 or later".to_owned()
             }
             RequirementKind::Protocol(POD_SIDECARS_SINCE) => {
                 format!(

@@ -16,6 +16,10 @@ use super::{
 
 /// One change of what people and programs may do.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "these commands are rare, and the types of their fields are public"
+)]
 pub enum AccessCommand {
     /// Adds an access token.
     AddToken { name: Arc<str>, token: AccessTokenRecord },

@@ -189,7 +189,25 @@ impl Command {
             {
                 FeatureLevel::LEVEL_18
             }
-            Command::Machine(_)
+            Command::Job(JobCommand::Create { job } | JobCommand::Update { job, .. })
+            | Command::ChangeJob { change: JobCommand::Update { job, .. }, .. }
+                if job.has_fields_after_0_5() =>
+            {
+                FeatureLevel::LEVEL_18
+            }
+            Command::Job(JobCommand::StartWith(run))
+                if run.resumes.is_some() || !run.awaits.runs.is_empty() =>
+            {
+                FeatureLevel::LEVEL_18
+            }
+            Command::Store(StoreCommand::Save(save)) if save.is_doubtful => FeatureLevel::LEVEL_18,
+            Command::Access(AccessCommand::SetPolicy { policy: Some(set), .. })
+                if set.policy.partitions.is_some() || set.policy.qos.is_some() =>
+            {
+                FeatureLevel::LEVEL_18
+            }
+            Command::Job(JobCommand::ReviewAwaited { .. })
+            | Command::Machine(_)
             | Command::StartScheduled { .. }
             | Command::Access(AccessCommand::SetProtection { .. }) => FeatureLevel::LEVEL_18,
             Command::Volume(VolumeCommand {

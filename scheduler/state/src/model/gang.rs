@@ -129,6 +129,7 @@ impl Run {
     pub fn may_start_over(&self) -> bool {
         let restarts = |restart: RestartSpec| restart.policy == RestartPolicy::OnFailure;
         self.job.restarts().all(restarts)
+            || self.job.run.restart.requeue_interrupted == Some(true)
             || self.job.restarts().any(|restart| restarts(restart) && !restart.is_alone())
             || self.info.attempts_count <= self.info.dropped
     }

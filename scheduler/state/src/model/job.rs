@@ -160,6 +160,8 @@ pub struct RunInfo {
     pub array: Option<Arc<ArrayProgress>>,
     /// Who has submitted it.
     pub submitter: Submitter,
+    /// The runs that it waits for.
+    pub awaits: super::AwaitedRuns,
 }
 
 base::tagged_fields!(RunInfo {
@@ -184,6 +186,7 @@ base::tagged_fields!(RunInfo {
     20 triggered_by = None;
     21 submitter = Submitter::default();
     25 save_failure = None;
+    26 awaits = super::AwaitedRuns::default();
 });
 
 /// A run that has not ended yet.
@@ -249,6 +252,9 @@ impl EndedRun {
                 return "Stopped on request".into();
             }
             RunOutcome::Stopped(StopReason::TooLong) => return "It took longer than maxRunSeconds".into(),
+            RunOutcome::Stopped(StopReason::NotStarted) if !self.info.awaits.runs.is_empty() => {
+                return "A run that it waited for has not ended as required".into();
+            }
             RunOutcome::Stopped(StopReason::NotStarted) if self.info.attempts_count > 0 => {
                 return "Some instances found no agent, and an earlier run needed those of the others".into();
             }
@@ -304,7 +310,7 @@ pub enum StopReason {
     TooLong,
     /// The scheduled run could not begin within `startingDeadlineSeconds`: no agent could take it, a limit of its group left no
     /// room, or an earlier run went on. Or some instances of a run with roles have started, others found no agent, and an earlier
-    /// run needed the places of those that had started.
+    /// run needed the places of those that had started. Or what it awaited of other runs can no longer come true.
     NotStarted,
 }
 

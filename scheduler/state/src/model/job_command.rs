@@ -10,7 +10,7 @@ use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::job::{Job, Schedule};
 
-use super::StopReason;
+use super::{AwaitedRuns, CheckpointChoice, StopReason};
 
 /// One change of jobs and runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,8 +47,10 @@ pub enum JobCommand {
     Miss { job: JobId, starts: MissedStarts },
     /// Ends tasks of an array that have run for longer than `maxRunSeconds`.
     TimeOut { tasks: Vec<TaskId> },
-    /// Cancels a run without roles, or some of its indexes, without notice. With `requeues` their tasks return to the queue.
+    /// Cancels a run, or some of its indexes, without notice. With `requeues` their tasks return to the queue.
     Interrupt { run: RunId, indexes: Option<spec::job::ArrayIndexes>, requeues: bool },
+    /// Drops the decided conditions of a run that waits for others, or stops it if it can never start.
+    ReviewAwaited { run: RunId },
 }
 
 /// A request for a run.
@@ -62,6 +64,10 @@ pub struct RunRequest {
     pub env: BTreeMap<String, String>,
     /// Whether an array leaves out the indexes that have succeeded in its last run.
     pub only_failed: bool,
+    /// Whether it continues from the checkpoints of an earlier run.
+    pub resumes: Option<CheckpointChoice>,
+    /// The runs that it waits for.
+    pub awaits: AwaitedRuns,
 }
 
 base::tagged_fields!(RunRequest {
@@ -69,13 +75,22 @@ base::tagged_fields!(RunRequest {
     2 is_attached = false;
     3 env = BTreeMap::new();
     4 only_failed = false;
+    5 resumes = None;
+    6 awaits = AwaitedRuns::default();
 });
 base::serde_as_tagged_fields!(RunRequest);
 
 impl RunRequest {
     /// Returns the request for a run of a job as it is saved.
     pub fn of(job: JobId) -> Self {
-        Self { job, is_attached: false, env: BTreeMap::new(), only_failed: false }
+        Self {
+            job,
+            is_attached: false,
+            env: BTreeMap::new(),
+            only_failed: false,
+            resumes: None,
+            awaits: AwaitedRuns::default(),
+        }
     }
 }
 
@@ -195,6 +210,8 @@ pub enum JobRefusal {
     OtherIndexes,
     #[error("A run with roles or batches can only be stopped as a whole")]
     Indivisible,
+    #[error("There is nothing to resume: {0}")]
+    NotResumable(String),
     #[error("The run has no index {0}")]
     NoIndex(u32),
     #[error("The job has {0} active runs already")]

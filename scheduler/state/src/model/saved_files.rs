@@ -15,7 +15,7 @@ use super::{RefusalReason, RunOutcome, State, StoreRefusal, TreeRecord};
 pub struct SavedFiles {
     /// The run.
     pub run: RunId,
-    /// A checkpoint has one task and one path.
+    /// A checkpoint has one task. Its first path is the job's checkpoint, unless the task has written only results.
     pub is_checkpoint: bool,
     /// What was looked for in the sandboxes.
     pub paths: Vec<String>,
@@ -23,6 +23,10 @@ pub struct SavedFiles {
     pub keep_seconds: u32,
     /// Each has a directory in the tree.
     pub tasks: Vec<SavedTask>,
+    /// Counts the checkpoints of an instance from 1. It is 0 for results, and for what 0.5 has recorded.
+    pub generation: u32,
+    /// Whether its instance has a later checkpoint.
+    pub is_previous: bool,
 }
 
 /// A task of the run.
@@ -46,6 +50,8 @@ pub struct SaveTree {
     pub files: SavedFiles,
     /// An earlier tree of results, which this one contains.
     pub extends: Option<TreeId>,
+    /// Whether this checkpoint and the latest may well both be unreadable, so that the previous one has to stay.
+    pub is_doubtful: bool,
 }
 
 base::tagged_fields!(SavedFiles {
@@ -54,6 +60,8 @@ base::tagged_fields!(SavedFiles {
     3 paths = Vec::new();
     4 keep_seconds;
     5 tasks;
+    6 generation = 0;
+    7 is_previous = false;
 });
 base::tagged_fields!(SaveTree {
     1 key;
@@ -61,6 +69,7 @@ base::tagged_fields!(SaveTree {
     3 holders;
     4 files;
     5 extends = None;
+    6 is_doubtful = false;
 });
 base::serde_as_tagged_fields!(SavedFiles, SaveTree);
 
@@ -129,28 +138,33 @@ impl State {
     pub fn expiry_of_saved(&self, record: &TreeRecord) -> Option<Timestamp> {
         let files = record.saved.as_ref().filter(|files| !self.runs.contains_key(&files.run))?;
         let Some(job) = self.job(&files.run.job) else { return Some(record.used_at) };
+        // Without paths of results, the last checkpoint is all that the run has made. Further instances save only results.
+        let is_result = || {
+            files.generation > 0
+                && files.paths.len() == 1
+                && !files.is_previous
+                && !job
+                    .job
+                    .results
+                    .iter()
+                    .any(|results| results.paths == files.paths && !job.job.roles.is_empty())
+        };
         Some(match job.ended_run(&files.run) {
-            Some(run) if files.is_checkpoint && run.outcome == RunOutcome::Succeeded => run.ended_at,
+            Some(run) if files.is_checkpoint && run.outcome == RunOutcome::Succeeded && !is_result() => {
+                run.ended_at
+            }
             run => run.map_or(record.used_at, |run| run.ended_at).plus_seconds(files.keep_seconds.into()),
         })
     }
 
-    fn checkpoint_of(&self, run: &RunId, instance: Uuid) -> Option<SavedTree<'_>> {
-        let is_own = |files: &SavedFiles| {
-            files.is_checkpoint && files.tasks.iter().any(|task| task.instance == instance)
-        };
-        self.saved_of_run(run).into_iter().find(|(.., files)| is_own(files))
-    }
-
-    /// Returns the checkpoint from which a task continues. In data-parallel training only the first instance writes one, and all read it.
-    pub fn checkpoint_for(&self, task: &TaskId) -> Option<TreeId> {
-        let run = self.runs.get(task.run()?)?;
-        let first = || run.gang.as_ref().and_then(|_| self.checkpoint_of(&run.info.id, run.info.instance));
-        self.checkpoint_of(&run.info.id, task.instance.uuid).or_else(first).map(|(key, ..)| key.tree)
-    }
-
     /// Returns the budget of a job: that of the nearest group whose policy sets one, or else of its top-level group.
     pub fn saved_space(&self, job: &JobId) -> SavedSpace {
+        self.space_of(job, false)
+    }
+
+    /// The checkpoints of active runs have as much room again, so that neither they nor old results block the other. A previous
+    /// checkpoint comes free with the latest.
+    fn space_of(&self, job: &JobId, is_live: bool) -> SavedSpace {
         let owner = |path: &GroupId| {
             let has_budget = |group: &GroupId| {
                 self.access.policies.get(group).is_some_and(|own| own.policy.max_results.is_some())
@@ -167,6 +181,7 @@ impl State {
             .max_results
             .map_or(RESULT_BYTES_MAX, |mib| mib.saturating_mul(1 << 20));
         let mut space = SavedSpace { group, bytes: 0, max_bytes, trees: 0 };
+        let mut of_results = 0_u64;
         let saved: Vec<_> = self.store.trees.iter().filter(|(_, record)| record.saved.is_some()).collect();
         let own = saved
             .chunk_by(|a, b| a.0.group == b.0.group)
@@ -174,9 +189,17 @@ impl State {
         for (_, record) in
             own.flatten().filter(|(_, record)| self.expiry_of_saved(record).is_none_or(|at| at > self.now))
         {
-            space.bytes += record.bytes;
-            space.trees += 1;
+            let Some(files) = record.saved.as_ref().filter(|files| !files.is_previous) else { continue };
+            if is_live == (files.is_checkpoint && files.generation > 0 && self.runs.contains_key(&files.run))
+            {
+                space.bytes += record.bytes;
+                space.trees += 1;
+            } else if is_live {
+                of_results += record.bytes;
+            }
         }
+        // Checkpoints become results when their runs end, whether those have room or not.
+        space.bytes += of_results.saturating_sub(max_bytes);
         space
     }
 
@@ -185,7 +208,7 @@ impl State {
         let files = &save.files;
         let task = files.tasks.first().ok_or(StoreRefusal::TaskGone)?;
         let replaced = match files.is_checkpoint {
-            true => self.checkpoint_of(&files.run, task.instance),
+            true => self.displaced_checkpoint(&files.id_of(task), save.is_doubtful),
             false => {
                 self.saved_of_run(&files.run).into_iter().find(|(key, ..)| Some(key.tree) == save.extends)
             }
@@ -194,8 +217,10 @@ impl State {
         if is_stale && !mutants::is_enabled(mutants::Mutant::AcceptStaleCheckpoint) {
             return Err(StoreRefusal::TaskGone.into());
         }
-        let space = self.saved_space(&files.run.job);
-        space.check(save.bytes, replaced.map(|(_, record, _)| &**record))?;
+        let space = self.space_of(&files.run.job, files.is_checkpoint && self.feature_level().since_0_6());
+        let [latest, _] =
+            if files.is_checkpoint { self.checkpoints_of(&files.run, task.instance) } else { [replaced; 2] };
+        space.check(save.bytes, latest.map(|(_, record, _)| &**record))?;
         if replaced.is_none() {
             self.store.check_new_tree(&save.key, &space.group)?;
         }

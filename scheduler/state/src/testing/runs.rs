@@ -97,6 +97,14 @@ pub fn saved_tree(
     let run = task.run().unwrap().clone();
     let key = TreeKey { group: GroupId::parse(&run.job.path()).unwrap(), tree: TreeId([number; 32]) };
     let tasks = vec![SavedTask { instance: task.instance.uuid, attempt: task.incarnation, name: None }];
-    let files = SavedFiles { run, is_checkpoint, paths: vec!["out".to_owned()], keep_seconds: 600, tasks };
-    SaveTree { key, bytes: 1, holders: vec![agent], files, extends: None }
+    let files = SavedFiles {
+        run,
+        is_checkpoint,
+        paths: vec!["out".to_owned()],
+        keep_seconds: 600,
+        tasks,
+        generation: 0,
+        is_previous: false,
+    };
+    SaveTree { key, bytes: 1, holders: vec![agent], files, extends: None, is_doubtful: false }
 }

@@ -491,3 +491,39 @@ proptest! {
         check_replicas(start, &batches, &test.state)?;
     }
 }
+
+#[test]
+fn a_gang_with_requeue_rules_returns_to_the_queue_as_a_whole_and_without_a_failure() {
+    let (mut test, run) = TestState::with_gang(
+        json!({"restart": {"policy": "NEVER", "requeueExitCode": 75, "requeueInterrupted": true}}),
+    );
+    for cause in ["lost", "time limit", "request", "cancellation"] {
+        test.advance(1_000);
+        test.run_all(&run);
+        match cause {
+            "lost" => test.report_instance(&run, "worker-1", TaskState::Gone),
+            "time limit" => {
+                test.run_job(JobCommand::Stop { run: run.clone(), reason: StopReason::TooLong });
+                let report = test.task_report(&test.instances(&run)["worker-0"].id, 99, TaskState::Killed);
+                test.report(TaskReport {
+                    exit: Some(spec::wire::TaskExit { code: Some(75), out_of_memory: false }),
+                    ..report
+                });
+            }
+            _ => {
+                _ = test.run_job(JobCommand::Interrupt {
+                    run: run.clone(),
+                    indexes: None,
+                    requeues: cause == "request",
+                })
+            }
+        }
+        for (name, task) in test.instances(&run) {
+            assert_eq!(task.goal, Goal::Decommissioned, "{cause}");
+            test.report_instance(&run, &name, TaskState::Killed);
+        }
+        let waits = test.state.runs.get(&run).map(|run| !run.is_ending() && run.info.started_at.is_none());
+        assert_eq!(waits, (cause != "cancellation").then_some(true), "{cause}");
+        assert_eq!(broken_invariants(&test.state), [""; 0]);
+    }
+}

@@ -77,6 +77,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         super::mirrors::use_lasting_protection(&mut test);
         super::machines::use_machines(&mut test);
         super::members::use_members(&mut test);
+        super::checkpoints::use_resumption(&mut test);
     }
     test
 }

@@ -7,6 +7,7 @@ mod app_indexes;
 mod arrays;
 mod backups;
 mod certificates;
+mod checkpoints;
 mod dependencies;
 mod deploy;
 mod deployments;

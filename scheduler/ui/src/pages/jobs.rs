@@ -308,6 +308,9 @@ fn attempts(context: &PageContext<'_>, info: &RunInfo, is_open: bool) -> Markup 
                 "The store has the results of " (count(saved.tasks.len(), "task")) " and " (count(saved.checkpoints.len(), "checkpoint"))
                 @if let Some(at) = saved.expires_at { " until " (at) }
                 ": " code { "clusterctl collect " (info.id) @if saved.tasks.is_empty() { " --checkpoint" } }
+                @if saved.expires_at.is_some() && !saved.checkpoints.is_empty() {
+                    ". To continue from there: " code { "clusterctl run --job " (info.id.job) " --resume" }
+                }
             }
         }
         ul { @for attempt in listed.into_iter().take(ATTEMPTS_SHOWN) { (attempt_item(attempt)) } }

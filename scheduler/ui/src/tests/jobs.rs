@@ -25,6 +25,7 @@ fn failed_run(job: &Job, name: &str, ended_at: Timestamp) -> Arc<EndedRun> {
         container: None,
     };
     let info = RunInfo {
+        awaits: Default::default(),
         id: RunId::new(job.id.clone(), name).unwrap(),
         created_at: ended_at,
         planned_for: None,

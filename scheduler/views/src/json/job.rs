@@ -103,6 +103,9 @@ pub fn new_run(info: &RunInfo, fields: FieldSet) -> RunDetails {
         planned_for: fields.extension(|| info.planned_for.map(JobTime)),
         submitter: fields.extension(|| info.submitter.name.to_string()).filter(|name| !name.is_empty()),
         unix_user: fields.extension(|| info.submitter.unix_user.as_deref().map(str::to_owned)).flatten(),
+        awaits: fields
+            .extension(|| info.awaits.runs.iter().map(|(run, _)| run.to_string()).collect())
+            .unwrap_or_default(),
         triggered_by: fields.extension(|| info.triggered_by.as_ref().map(RunId::to_string)).flatten(),
         ..RunDetails::default()
     }

@@ -8,9 +8,10 @@ use state::{Presence, State};
 pub fn run_results(state: &State, run: &RunId) -> RunResults {
     let failure = state.run_info(run).and_then(|info| info.save_failure.as_ref()).map(ToString::to_string);
     let mut shown = RunResults { failure, ..RunResults::default() };
+    let mut most_paths = 0;
     for (_, record, files) in state.saved_of_run(run) {
         let expiry = state.expiry_of_saved(record);
-        if expiry.is_some_and(|at| at <= state.now) {
+        if files.is_previous || expiry.is_some_and(|at| at <= state.now) {
             continue;
         }
         let tasks = files
@@ -18,7 +19,14 @@ pub fn run_results(state: &State, run: &RunId) -> RunResults {
             .iter()
             .map(|task| SavedTaskInfo { id: files.id_of(task).to_string(), instance: task.name.clone() });
         if files.is_checkpoint {
-            shown.checkpoint_path = files.paths.first().cloned();
+            // An instance that has written only results lacks the first path.
+            if files.paths.len() > most_paths {
+                most_paths = files.paths.len();
+                shown.checkpoint_path = files.paths.first().cloned();
+                if shown.paths.is_empty() {
+                    shown.paths = files.paths[1..].to_vec();
+                }
+            }
             shown.checkpoints.extend(tasks);
         } else {
             shown.paths.clone_from(&files.paths);

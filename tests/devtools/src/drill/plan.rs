@@ -9,7 +9,7 @@ use super::steps::{ACTIONS, Action, MISHAPS, Mishap, PLANTED_BUG};
 
 pub(super) const PAIRS: usize = ACTIONS.len() * MISHAPS.len();
 /// How many pairs later the next seed begins: about the rounds of half an hour. It shares no factor with [`PAIRS`].
-const SEED_STRIDE: usize = 12;
+const SEED_STRIDE: usize = 13;
 /// The machine that a round is about: that of the database, that of its mirror, or the third.
 const TARGETS: [&str; 3] = ["db", "mirror", "third"];
 

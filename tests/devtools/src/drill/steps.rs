@@ -88,6 +88,10 @@ const SCHEDULE: Line = line(
      timeout 150 sh -c 'until clusterctl compose ps | grep \"last run succeeded\"; do sleep 5; done'",
     Effect::None,
 );
+const RESUME: Line = line(
+    "clusterctl stop train; timeout 90 sh -c 'until clusterctl run --job train --resume --detach; do sleep 3; done'",
+    Effect::None,
+);
 const WRONG: Line = Line { command: "edit wrong {versions} && clusterctl compose up --build", ..FIX };
 const FOREIGN: Line = line(
     "cp -rT . ../colleague && cd ../colleague && edit good {versions} && clusterctl compose up --build",
@@ -124,7 +128,7 @@ const UPGRADE: Line = Line {
     ..line("~/new upgrade; ln -sf ~/new ~/bin/clusterctl", Effect::None)
 };
 
-pub(super) static ACTIONS: [Action; 19] = [
+pub(super) static ACTIONS: [Action; 20] = [
     action("release", &[RELEASE], &[]),
     action("move", &[MOVE], &[]),
     action("rollback", &[NOTE_RELEASE, RELEASE, line(ROLLBACK, Effect::Rollback)], &[]),
@@ -157,6 +161,7 @@ pub(super) static ACTIONS: [Action; 19] = [
     ),
     action("protect", &[PROTECTED], &[]),
     action("schedule", &[SCHEDULE], &[line("clusterctl compose up --remove-orphans", Effect::None)]),
+    action("resume", &[RESUME], &[]),
     action("replace", &[REPLACE], &[SECOND_USER]),
     // A round with this step begins with a cluster of the last release.
     action("upgrade", &[UPGRADE], &[]),

@@ -1,7 +1,7 @@
 //! What people do with a cluster that has data, as scripts that wait for each of their commands while the simulation goes on.
 //!
 //! First `machines`, `members` and `experiments` put one fault each to a calm cluster, and expect it to cope in time. Then the nemesis begins, the `shop`
-//! meets its volumes with moves, drains, restores and wipes, and a random subset of `sites`, `releases`, `project`, `scaling` and `alerts` runs
+//! meets its volumes with moves, drains, restores and wipes, and a random subset of `sites`, `releases`, `project`, `pipeline`, `scaling` and `alerts` runs
 //! beside it. `volume_leader` is the executor of the product's reconciler on the model disks, and `data` checks their content. `tables`
 //! sends the tables of routes and of the network.
 
@@ -10,6 +10,7 @@ mod data;
 mod experiments;
 mod machines;
 mod members;
+mod pipeline;
 mod project;
 mod releases;
 mod scaling;
@@ -103,6 +104,9 @@ impl World<'_> {
             Box::<project::Project>::default(),
         ];
         workloads.retain(|_| self.rng.u8(..3) > 0);
+        if fastrand::Rng::with_seed(!self.cluster.seed).u8(..3) == 0 {
+            workloads.push(Box::<pipeline::Pipeline>::default());
+        }
         workloads.push(Box::new(shop::Shop));
         self.cluster.bus.after(0, SimEvent::Nemesis);
         for _ in 0..ROUNDS {

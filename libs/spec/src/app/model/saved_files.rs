@@ -26,10 +26,13 @@ pub struct CheckpointSpec {
     pub path: String,
     /// Shortest time between two saves while the task runs.
     pub interval_seconds: u32,
+    /// A file in it that the program writes last. Nothing is saved while a file beside or below it is newer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub marker: Option<String>,
 }
 
 impl Default for CheckpointSpec {
     fn default() -> Self {
-        Self { path: String::new(), interval_seconds: 300 }
+        Self { path: String::new(), interval_seconds: 300, marker: None }
     }
 }

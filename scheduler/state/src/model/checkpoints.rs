@@ -1,0 +1,138 @@
+//! Which checkpoint an attempt gets, and which ones are kept. A checkpoint may catch its program in the middle of a write, so each
+//! instance has its latest one and the previous one.
+
+use std::collections::BTreeSet;
+
+use base::ids::{JobId, RunId, TaskId, TreeId, TreeKey};
+use serde::{Deserialize, Serialize};
+use spec::job::index_name;
+use spec::job::saved_files::sandbox_path;
+use spec::wire::TaskState;
+use uuid::Uuid;
+
+use super::{JobRefusal, Run, SavedFiles, SavedTree, State};
+
+/// After this many failures without a new checkpoint, one attempt gets the previous one. A single failure may have any cause.
+const FAILURES_BEFORE_PREVIOUS: usize = 2;
+
+/// One of the two checkpoints of each instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CheckpointChoice {
+    /// The one that was saved last.
+    Latest,
+    /// The one before it.
+    Previous,
+}
+
+impl State {
+    /// Returns the latest and the previous checkpoint of an instance.
+    pub(crate) fn checkpoints_of(&self, run: &RunId, instance: Uuid) -> [Option<SavedTree<'_>>; 2] {
+        let mut found = [None; 2];
+        for saved @ (.., files) in self.saved_of_run(run) {
+            if files.is_checkpoint && files.tasks.iter().any(|task| task.instance == instance) {
+                found[usize::from(files.is_previous)] = Some(saved);
+            }
+        }
+        found
+    }
+
+    fn chosen_checkpoint(&self, run: &Run, instance: Uuid) -> Option<SavedTree<'_>> {
+        let [latest, previous] = self.checkpoints_of(&run.info.id, instance);
+        let (_, record, files) = latest?;
+        let failures = run.info.attempts.iter().filter(|attempt| {
+            let restarts_all = run.gang.is_some() && !run.job.restart_of(attempt.rank).is_alone();
+            (restarts_all || run.info.task_of(attempt).instance.uuid == instance)
+                && attempt.state == TaskState::Failed
+                && attempt
+                    .exit_code
+                    .is_some_and(|code| u32::try_from(code).ok() != run.job.run.restart.requeue_exit_code)
+                && attempt.staged_at >= record.used_at
+        });
+        let is_unreadable = failures.count() % (FAILURES_BEFORE_PREVIOUS + 1) == FAILURES_BEFORE_PREVIOUS;
+        // Before the very first checkpoint there was none.
+        if is_unreadable && (previous.is_some() || files.generation == 1) { previous } else { latest }
+    }
+
+    /// Returns the checkpoint of its own instance from which a task continues.
+    pub fn own_checkpoint_for(&self, task: &TaskId) -> Option<TreeId> {
+        self.chosen_checkpoint(self.runs.get(task.run()?)?, task.instance.uuid).map(|(key, ..)| key.tree)
+    }
+
+    /// Returns the tree with the checkpoint directory of a task. In data-parallel training only the first instance writes one, and all
+    /// read it.
+    pub fn checkpoint_for(&self, task: &TaskId) -> Option<TreeId> {
+        let run = self.runs.get(task.run()?)?;
+        let has_directory = |(.., files): &SavedTree<'_>| {
+            run.job.checkpoint.as_ref().is_none_or(|spec| files.has_directory(&spec.path))
+        };
+        let instances = [Some(task.instance.uuid), run.gang.as_ref().map(|_| run.info.instance)];
+        let mut found = instances.into_iter().filter_map(|instance| self.chosen_checkpoint(run, instance?));
+        found.find(has_directory).map(|(key, ..)| key.tree)
+    }
+
+    /// Returns the checkpoint that has to go for a new one of a task: the previous one, unless that may be the last readable one.
+    pub(super) fn displaced_checkpoint(&self, task: &TaskId, is_doubtful: bool) -> Option<SavedTree<'_>> {
+        let [latest, previous] = self.checkpoints_of(task.run()?, task.instance.uuid);
+        let keeps_previous = previous
+            .is_some_and(|(key, ..)| is_doubtful || self.own_checkpoint_for(task) == Some(key.tree))
+            && !mutants::is_enabled(mutants::Mutant::DropReadableCheckpoint);
+        if keeps_previous || !self.feature_level().since_0_6() { latest } else { previous }
+    }
+
+    /// Returns the checkpoints that a new run of a job takes over, each with the position of its instance.
+    pub(crate) fn checkpoints_to_resume(
+        &self,
+        id: &JobId,
+        choice: CheckpointChoice,
+    ) -> Result<Vec<(TreeKey, u32, SavedFiles)>, JobRefusal> {
+        let refuse = |reason| Err(JobRefusal::NotResumable(reason));
+        let entry = self.job(id).ok_or_else(|| JobRefusal::NoJob(id.clone()))?;
+        let Some(spec) = &entry.job.checkpoint else {
+            return refuse(format!("the job {id} keeps no checkpoint"));
+        };
+        if let Some(active) = self.runs_of(id).next() {
+            return refuse(format!("the run {} has not ended", active.info.id));
+        }
+        let mut saved = Vec::from_iter(self.saved_of_job(id).filter(|(_, record, files)| {
+            files.is_checkpoint && self.expiry_of_saved(record).is_some_and(|at| at > self.now)
+        }));
+        let has_any = |run: &RunId| saved.iter().any(|(.., files)| files.run == *run);
+        let Some(last) = entry.ended_runs().into_iter().map(|run| &run.info).find(|run| has_any(&run.id))
+        else {
+            return refuse(format!("the store has no checkpoint of {id}"));
+        };
+        saved.retain(|(.., files)| files.run == last.id);
+        if !saved.iter().any(|(.., files)| files.has_directory(&spec.path)) {
+            return refuse(format!("the run {} has saved no {}", last.id, spec.path));
+        }
+        let swapped =
+            saved.iter().filter(|(.., files)| files.is_previous && choice == CheckpointChoice::Previous);
+        let swapped = BTreeSet::from_iter(swapped.map(|(.., files)| files.tasks[0].instance));
+        if choice == CheckpointChoice::Previous && swapped.is_empty() {
+            return refuse(format!("the run {} has only its latest checkpoint", last.id));
+        }
+        let indexes = entry.job.array.as_ref().map(spec::job::JobArray::all_indexes);
+        let mut inherited = Vec::new();
+        for (key, _, files) in saved {
+            let task = &files.tasks[0];
+            let position = last.position_of(&files.id_of(task));
+            let name = match &indexes {
+                Some(indexes) => (position < indexes.count()).then(|| index_name(indexes.at(position))),
+                None => entry.job.identity(position, 1).map(|identity| identity.name()),
+            };
+            if name != task.name {
+                return refuse(format!("the job has other instances or indexes than its run {}", last.id));
+            }
+            let is_previous = files.is_previous != swapped.contains(&task.instance);
+            inherited.push((key.clone(), position, SavedFiles { is_previous, ..files.clone() }));
+        }
+        Ok(inherited)
+    }
+}
+
+impl SavedFiles {
+    fn has_directory(&self, path: &str) -> bool {
+        self.paths.first().is_some_and(|first| sandbox_path(first) == sandbox_path(path))
+    }
+}

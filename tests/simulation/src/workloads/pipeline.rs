@@ -1,0 +1,134 @@
+//! I76: a run that waits for another starts exactly if that has ended as required. I77: a doubtful checkpoint never displaces the
+//! previous one, and a resumed run has both.
+
+use std::collections::BTreeSet;
+
+use base::ids::{RunId, TreeId};
+use serde_json::json;
+use state::testing::fixture::job;
+use state::testing::runs::{job_id, saved_tree};
+use state::{
+    AwaitedRuns, CheckpointChoice, Command, JobCommand, Outcome, RunCondition, RunMilestone, RunOutcome,
+    RunRequest, SaveTree, State, StopReason, StoreCommand,
+};
+
+use super::{Checked, Workload, World, require};
+
+const STAGES_MAX: usize = 6;
+const TRAINING: &str = "pipeline.training";
+
+/// A chain of runs of which some fail, beside a training that is stopped and resumed.
+#[derive(Default)]
+pub(super) struct Pipeline {
+    /// Each with what it requires of the one before.
+    stages: Vec<(RunId, RunMilestone)>,
+    saves: u8,
+}
+
+fn checkpoints(state: &State, run: &RunId) -> BTreeSet<(bool, TreeId)> {
+    state.saved_of_run(run).iter().map(|(key, _, files)| (files.is_previous, key.tree)).collect()
+}
+
+impl Pipeline {
+    fn add_stage(&mut self, world: &mut World<'_>) -> Checked {
+        let name = format!("pipeline.stage-{}", self.stages.len());
+        world.run(Command::Job(JobCommand::Create { job: job(&name, json!({}), json!({"cpus": 0.01})) }))?;
+        let milestone =
+            [RunMilestone::Success, RunMilestone::Failure, RunMilestone::End][world.rng.usize(..3)];
+        let runs = Vec::from_iter(
+            self.stages.last().map(|(run, _)| (run.clone(), RunCondition { milestone, index: None })),
+        );
+        let request =
+            RunRequest { awaits: AwaitedRuns { runs, needs_one: false }, ..RunRequest::of(job_id(&name)) };
+        if let Outcome::RunStarted { id } = world.run(Command::Job(request.into()))? {
+            self.stages.push((id, milestone));
+        }
+        Ok(())
+    }
+
+    fn check_stages(&self, state: &State) -> Checked {
+        let outcome = |run: &RunId| Some(state.job(&run.job)?.ended_run(run)?.outcome);
+        for ((before, _), (run, milestone)) in self.stages.iter().zip(self.stages.iter().skip(1)) {
+            let is_met = outcome(before).map(|it| {
+                *milestone == RunMilestone::End
+                    || (it == RunOutcome::Succeeded) == (*milestone == RunMilestone::Success)
+            });
+            let has_started = state.run_info(run).is_some_and(|info| info.attempts_count > 0);
+            require(is_met == Some(has_started) || !has_started && outcome(run).is_none(), "I76", || {
+                format!(
+                    "{run} needs {milestone:?} of {before}, which is {:?}; has it started: {has_started}",
+                    outcome(before)
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    fn train(&mut self, world: &mut World<'_>) -> Checked {
+        let (state, id) = (world.state(), job_id(TRAINING));
+        let Some(run) = state.runs_of(&id).next().map(|run| run.info.id.clone()) else {
+            let job = job(
+                TRAINING,
+                json!({"checkpoint": {"path": "out"}}),
+                json!({"cpus": 0.01, "cmd": "sleep", "taskKillGracePeriodSeconds": 1}),
+            );
+            world.run(Command::Job(JobCommand::Create { job }))?;
+            let left = state
+                .job(&id)
+                .and_then(|job| Some(checkpoints(&state, &job.ended_runs().first()?.info.id)))
+                .unwrap_or_default();
+            let request = RunRequest {
+                resumes: left.first().map(|_| CheckpointChoice::Latest),
+                ..RunRequest::of(id.clone())
+            };
+            let Outcome::RunStarted { id } = world.run(Command::Job(request.into()))? else { return Ok(()) };
+            return require(checkpoints(&world.state(), &id) == left, "I77", || {
+                format!("{id} lacks {left:?}")
+            });
+        };
+        let Some(task) = state.tasks_of_run(&run).next() else { return Ok(()) };
+        if world.rng.u8(..5) == 0 {
+            return world
+                .run(Command::Job(JobCommand::Stop { run, reason: StopReason::Requested }))
+                .map(drop);
+        }
+        self.saves += 1;
+        let is_doubtful = world.rng.bool();
+        let save = SaveTree { is_doubtful, ..saved_tree(&task.id, task.agent.clone(), self.saves, true) };
+        world.run(Command::Store(StoreCommand::Save(save.into())))?;
+        let (before, after) = (checkpoints(&state, &run), checkpoints(&world.state(), &run));
+        let kept = if is_doubtful { before.last() } else { before.first() };
+        require(
+            after.len() <= 2 && kept.is_none_or(|kept| after.iter().any(|it| it.1 == kept.1)),
+            "I77",
+            || format!("{before:?} have become {after:?}"),
+        )
+    }
+}
+
+impl Workload for Pipeline {
+    fn step(&mut self, world: &mut World<'_>) -> Checked {
+        match world.rng.u8(..16) {
+            0 if self.stages.len() < STAGES_MAX => self.add_stage(world)?,
+            1 => self.train(world)?,
+            _ => {}
+        }
+        self.check_stages(&world.state())
+    }
+
+    fn settle(&mut self, world: &mut World<'_>) -> Checked {
+        world.run(Command::Job(JobCommand::Remove { job: job_id(TRAINING), stops_runs: true }))?;
+        world.expect(600_000, "I76", "no run waits for one that has ended", |world| {
+            let state = world.state();
+            state
+                .runs
+                .values()
+                .flat_map(|run| &run.info.awaits.runs)
+                .all(|(other, _)| state.runs.contains_key(other))
+        })?;
+        self.check_stages(&world.state())?;
+        self.stages.iter().try_for_each(|(run, _)| {
+            world.run(Command::Job(JobCommand::Remove { job: run.job.clone(), stops_runs: true })).map(drop)
+        })
+    }
+}
