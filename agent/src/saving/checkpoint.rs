@@ -144,12 +144,11 @@ impl Checkpoints<'_> {
     async fn finish(&mut self, exit: Option<&Exit>) -> TransferResult<()> {
         let (TaskSaver { app, signalled, .. }, path) = (self.saver, &self.spec.path);
         let has_failed = !signalled.is_cancelled() && exit.is_none_or(|exit| exit.code != Some(0));
-        let is_doubtful = self.was_resting.map_or(has_failed, |was_resting| !was_resting);
         let listed = self.saver.list(&self.paths).await?;
+        let has_advanced = listed.below(path).has_advanced(&self.captured.below(path));
+        let is_doubtful = self.was_resting.map_or(has_failed || !has_advanced, |was_resting| !was_resting);
         // It may be unable to read its checkpoint. The masters conclude that from failures that leave no new one.
-        let is_stuck = has_failed
-            && self.was_resting.is_none()
-            && !listed.below(path).has_advanced(&self.captured.below(path));
+        let is_stuck = has_failed && self.was_resting.is_none() && !has_advanced;
         let works_elsewhere = app.image().is_some() && !app.files.iter().any(|files| files.is_workdir());
         if listed.below(path).is_empty() && works_elsewhere && signalled.is_cancelled() {
             return Err(TransferError::Refused(format!(

@@ -156,7 +156,12 @@ pub(crate) fn restore(
         let user = user()?;
         let owner = owner_of(user).unwrap_or(FileOwner { uid: geteuid().as_raw(), gid: getegid().as_raw() });
         let options = WriteOptions { owner: Some(owner), ..WriteOptions::default() };
-        blobs::write_tree(sandbox, &tree.given_to(owner, |mode| mode_for(user, mode)), options, &mut saved)?;
+        blobs::write_tree(
+            sandbox,
+            &tree.given_to(owner.uid, owner.gid, |mode| mode_for(user, mode)),
+            options,
+            &mut saved,
+        )?;
     }
     let all = FileListing::of(sandbox, &paths)?;
     if app.checkpoint.is_some() {

@@ -186,11 +186,11 @@ impl Tree {
     }
 
     /// Returns an exact tree as files of another owner, without whatever grants privileges. The root is left as it is found.
-    pub fn given_to(&self, owner: crate::FileOwner, mode: impl Fn(u32) -> u32) -> Self {
+    pub fn given_to(&self, uid: u32, gid: u32, mode: impl Fn(u32) -> u32) -> Self {
         let mut tree = self.clone();
         for entry in &mut tree.entries {
             entry.mode = mode(entry.mode & 0o1777);
-            entry.stamp = entry.stamp.map(|stamp| FileStamp { uid: owner.uid, gid: owner.gid, ..stamp });
+            entry.stamp = entry.stamp.map(|stamp| FileStamp { uid, gid, ..stamp });
         }
         tree.entries[0].stamp = None;
         tree.extras.remove(Path::new(""));

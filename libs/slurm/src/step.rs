@@ -141,7 +141,8 @@ pub fn tasks_of(
     options: &SubmitOptions,
     job: &Variables,
     nodes: &[JobNode],
-    (id, shares): (u64, &[StepShare]),
+    id: u64,
+    shares: &[StepShare],
     programs: Option<&str>,
 ) -> anyhow::Result<Vec<StepTask>> {
     let set = |variables: &mut Variables, names: &str, value: &dyn ToString| {

@@ -200,7 +200,7 @@ fn steps_side_by_side_get_different_gpus_and_then_wait() {
     .unwrap();
     let (job, mut taken, mut seen) = (Variables::new(), Vec::new(), Vec::new());
     while let Some(shares) = lay_out(&options, &job, &nodes, &taken).unwrap() {
-        let task = tasks_of(&options, &job, &nodes, (0, &shares), None).unwrap().remove(0);
+        let task = tasks_of(&options, &job, &nodes, 0, &shares, None).unwrap().remove(0);
         assert_eq!(task.words, ["train", "--wait"]);
         seen.push(task.variables["CUDA_VISIBLE_DEVICES"].clone());
         taken.extend(shares);

@@ -28,7 +28,7 @@ pub(crate) fn script_or_options(input: &[u8]) {
         && options.ntasks.max(options.ntasks_per_node) < Some(100)
         && let Ok(Some(shares)) = lay_out(&options, &origin.variables, &nodes, &[])
     {
-        _ = tasks_of(&options, &origin.variables, &nodes, (0, &shares), Some(programs));
+        _ = tasks_of(&options, &origin.variables, &nodes, 0, &shares, Some(programs));
     }
     _ = Sinfo::try_parse_from(text.lines()).map(|sinfo| sinfo.lines(&site));
     _ = Squeue::try_parse_from(text.lines()).map(|squeue| squeue.lines(&[], LocalClock::default()));

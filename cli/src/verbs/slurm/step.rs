@@ -38,7 +38,7 @@ pub async fn run(job: &OwnJob, options: &SubmitOptions) -> anyhow::Result<ExitCo
     let allocation = Allocation::of(job)?;
     let programs = options.multi_prog.then(|| text_file::read(&options.command[0])).transpose()?;
     let (id, shares) = take_shares(job, options, &allocation).await?;
-    let tasks = tasks_of(options, &job.variables, &allocation.nodes, (id, &shares), programs.as_deref())?;
+    let tasks = tasks_of(options, &job.variables, &allocation.nodes, id, &shares, programs.as_deref())?;
     enter(options.chdir.as_deref().unwrap_or("."))?;
     let reader = options.input.as_ref().and_then(|rank| rank.parse::<usize>().ok());
     let input = options.input.as_deref().filter(|name| *name != "all" && reader.is_none());

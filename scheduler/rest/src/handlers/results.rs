@@ -49,7 +49,7 @@ pub(super) async fn read(api: &ApiContext, at: &TaskPath, is_checkpoint: bool) -
             .chain(LogFile::ALL.map(|file| file.name()))
             .filter_map(sandbox_path);
         files.is_checkpoint == is_checkpoint
-            && !files.is_previous
+            && !(is_checkpoint && files.is_previous)
             && files
                 .tasks
                 .iter()

@@ -77,13 +77,14 @@ impl ApplyContext<'_> {
         let replaced =
             self.state.check_save(&save)?.map(|(key, _, files)| (key.clone(), files.tasks.clone()));
         let SaveTree { key, bytes, holders, mut files, .. } = save;
+        let latest = self.state.superseded_by(&files).map(|(key, _, before)| (key.clone(), before.clone()));
         if files.is_checkpoint && self.state.feature_level().since_0_6() {
-            let [latest, _] = self.state.checkpoints_of(&files.run, files.tasks[0].instance);
-            files.generation = latest.map_or(1, |(.., before)| before.generation.max(1).saturating_add(1));
-            if let Some((key, _, before)) = latest {
-                let (key, before) = (key.clone(), SavedFiles { is_previous: true, ..before.clone() });
-                Arc::make_mut(&mut self.state.store.trees[&key]).saved = Some(before.into());
-            }
+            files.generation =
+                latest.as_ref().map_or(1, |(_, before)| before.generation.max(1).saturating_add(1));
+        }
+        if let Some((key, before)) = latest {
+            Arc::make_mut(&mut self.state.store.trees[&key]).saved =
+                Some(SavedFiles { is_previous: true, ..before }.into());
         }
         if let Some((key, tasks)) = replaced {
             self.state.store.trees.remove(&key);

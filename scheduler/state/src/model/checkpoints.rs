@@ -27,7 +27,7 @@ pub enum CheckpointChoice {
 
 impl State {
     /// Returns the latest and the previous checkpoint of an instance.
-    pub(crate) fn checkpoints_of(&self, run: &RunId, instance: Uuid) -> [Option<SavedTree<'_>>; 2] {
+    fn checkpoints_of(&self, run: &RunId, instance: Uuid) -> [Option<SavedTree<'_>>; 2] {
         let mut found = [None; 2];
         for saved @ (.., files) in self.saved_of_run(run) {
             if files.is_checkpoint && files.tasks.iter().any(|task| task.instance == instance) {
@@ -35,6 +35,17 @@ impl State {
             }
         }
         found
+    }
+
+    /// Returns the tree whose work a new one includes. With a checkpoint, each attempt has the results of those before it.
+    pub(crate) fn superseded_by(&self, new: &SavedFiles) -> Option<SavedTree<'_>> {
+        let has_checkpoint = new.is_checkpoint || self.runs.get(&new.run)?.job.checkpoint.is_some();
+        let task = new.tasks.first().filter(|_| has_checkpoint && self.feature_level().since_0_6())?;
+        self.saved_of_run(&new.run).into_iter().find(|(.., old)| {
+            old.is_checkpoint == new.is_checkpoint
+                && !old.is_previous
+                && old.tasks.iter().all(|it| it.instance == task.instance)
+        })
     }
 
     fn chosen_checkpoint(&self, run: &Run, instance: Uuid) -> Option<SavedTree<'_>> {

@@ -25,7 +25,7 @@ pub struct SavedFiles {
     pub tasks: Vec<SavedTask>,
     /// Counts the checkpoints of an instance from 1. It is 0 for results, and for what 0.5 has recorded.
     pub generation: u32,
-    /// Whether its instance has a later checkpoint.
+    /// Whether its instance has a later checkpoint, or later results that include these.
     pub is_previous: bool,
 }
 
@@ -162,8 +162,8 @@ impl State {
         self.space_of(job, false)
     }
 
-    /// The checkpoints of active runs have as much room again, so that neither they nor old results block the other. A previous
-    /// checkpoint comes free with the latest.
+    /// The checkpoints of active runs have as much room again, so that neither they nor old results block the other. Of each
+    /// instance, only the latest tree counts.
     fn space_of(&self, job: &JobId, is_live: bool) -> SavedSpace {
         let owner = |path: &GroupId| {
             let has_budget = |group: &GroupId| {
@@ -218,8 +218,7 @@ impl State {
             return Err(StoreRefusal::TaskGone.into());
         }
         let space = self.space_of(&files.run.job, files.is_checkpoint && self.feature_level().since_0_6());
-        let [latest, _] =
-            if files.is_checkpoint { self.checkpoints_of(&files.run, task.instance) } else { [replaced; 2] };
+        let latest = self.superseded_by(files).or(replaced);
         space.check(save.bytes, latest.map(|(_, record, _)| &**record))?;
         if replaced.is_none() {
             self.store.check_new_tree(&save.key, &space.group)?;

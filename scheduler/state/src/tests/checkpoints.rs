@@ -92,3 +92,16 @@ fn a_last_checkpoint_is_a_result_which_blocks_no_live_one() {
     let third = resume(&mut test, CheckpointChoice::Latest).unwrap();
     assert_eq!(attempt(&mut test, &third, &[], 0), Some(5));
 }
+
+#[test]
+fn results_that_pass_from_attempt_to_attempt_count_once() {
+    let mut test = TestState::new(0);
+    let run = begin(&mut test);
+    set_policy(&mut test, "/", Policy { max_results: Some(1), ..Policy::default() });
+    for number in 1..4 {
+        let task = test.state.runs[&run].info.task_id(0, number.into());
+        let save = SaveTree { bytes: 1 << 20, ..saved_tree(&task, test.agent(0), number, false) };
+        assert_eq!(test.run(Command::Store(StoreCommand::Save(save.into()))), Outcome::Done);
+    }
+    assert_eq!(test.state.saved_of_run(&run).len(), 3, "each has the log of its attempt");
+}

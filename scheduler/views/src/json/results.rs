@@ -11,7 +11,7 @@ pub fn run_results(state: &State, run: &RunId) -> RunResults {
     let mut most_paths = 0;
     for (_, record, files) in state.saved_of_run(run) {
         let expiry = state.expiry_of_saved(record);
-        if files.is_previous || expiry.is_some_and(|at| at <= state.now) {
+        if files.is_checkpoint && files.is_previous || expiry.is_some_and(|at| at <= state.now) {
             continue;
         }
         let tasks = files
