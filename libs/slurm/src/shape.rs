@@ -138,6 +138,10 @@ impl Shape {
         } else {
             format!("fewer than {min} machines that the job may use have")
         };
+        ensure!(
+            machines.len() >= min as usize,
+            "{lack} the partition, features and name that it asks for: `sinfo -N -l` lists them"
+        );
         bail!("{lack} {cpus} CPUs, {mem} MiB and {gpus} GPUs: `clusterctl agents` lists their sizes")
     }
 

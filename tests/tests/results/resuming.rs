@@ -73,6 +73,16 @@ fn a_run_keeps_all_its_work_through_an_eviction_and_a_stop() -> anyhow::Result<(
     run(3, "attach broken")?;
     run(0, "collect broken")?;
     assert_eq!(read("parts/1")?, "1\n");
+
+    let steps =
+        "--collect out --collect-to steps -- ! mkdir -p c; echo x >> c/n; cp c/n out; [ $(wc -l < out) = 2 ]";
+    let said = run(1, &format!("run --name mistyped --retries 0 --checkpoint d {steps}"))?;
+    ensure!(said.contains("nothing was saved from d"), "{said}");
+    let said = run(1, &format!("run --name pasted --retries 0 --checkpoint c {steps}"))?;
+    let advice =
+        said.lines().find_map(|line| line.split_once("its checkpoint: clusterctl ")).context(said.clone())?;
+    run(0, advice.1)?;
+    assert_eq!(read("steps/out")?, "x\nx\n");
     Ok(())
 }
 

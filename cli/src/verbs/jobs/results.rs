@@ -17,6 +17,7 @@ use super::waiting::wait_for_start;
 use super::{array, job_id, last_run, require_own_group, run_id, run_named, run_path, runs_before};
 use crate::args::results::CollectRunArgs;
 use crate::args::{CollectArgs, LogFile, LogsArgs, Output, RunArgs};
+use crate::host::shell::quote;
 use crate::output::table::{in_one_unit, text};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
@@ -106,19 +107,41 @@ pub(super) async fn save_failure(master: &MasterClient, id: &RunId) -> Option<St
     master.get::<RunResults>(&format!("{}/results", run_path(id))).await.ok()?.failure
 }
 
-/// Says what a run that has ended could not save, and what can be done with its checkpoint.
-pub(super) async fn report_saved(master: &MasterClient, id: &RunId, ended: &RunDetails) {
-    let saved: RunResults = master.get(&format!("{}/results", run_path(id))).await.unwrap_or_default();
-    saved.failure.inspect(|failure| terminal::print_error(failure));
+/// Returns the options of a run that are not a part of its job, each after a space.
+pub(super) fn unsaved_options(args: &RunArgs) -> String {
+    let env = args.env.iter().filter(|_| args.command.is_empty());
+    let env = env.map(|(name, value)| ("env", format!("{name}={value}")));
+    let paths = args.results.collect.iter().map(|path| ("collect", shown_path(path)));
+    let target = args.results.collect_to.iter().map(|path| ("collect-to", shown_path(path)));
+    Vec::from_iter(env.chain(paths).chain(target).map(|(name, value)| format!(" --{name}={}", quote(&value))))
+        .concat()
+}
+
+/// Says what a run that has ended could not save, and what can be done with its checkpoint. Returns whether it has saved none,
+/// without a failure.
+pub(super) async fn report_saved(
+    master: &MasterClient,
+    id: &RunId,
+    ended: &RunDetails,
+    options: &str,
+) -> bool {
+    let Ok(saved) = master.get::<RunResults>(&format!("{}/results", run_path(id))).await else {
+        return false;
+    };
+    saved.failure.iter().for_each(|failure| terminal::print_error(failure));
     if !saved.checkpoints.is_empty() {
         let failed = if ended.array.is_some() { " --failed" } else { "" };
         terminal::print_error(&match ended.status == "SUCCESS" {
             true => format!("to fetch its last checkpoint: clusterctl collect {id}"),
             false => {
-                format!("to continue from its checkpoint: clusterctl run --job {} --resume{failed}", id.job)
+                format!(
+                    "to continue from its checkpoint: clusterctl run --job {} --resume{failed}{options}",
+                    id.job
+                )
             }
         });
     }
+    saved.checkpoints.is_empty() && saved.failure.is_none()
 }
 
 /// Whether a job keeps results or checkpoints.
@@ -325,7 +348,7 @@ pub async fn attach(master: &MasterClient, output: Output, run: &str) -> anyhow:
             .await?;
     }
     let ended = array::wait_for_end(master, id).await?;
-    report_saved(master, id, &ended).await;
+    report_saved(master, id, &ended, "").await;
     if ended.status == "SUCCESS" {
         return Ok(ExitCode::SUCCESS);
     }

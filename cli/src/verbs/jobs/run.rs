@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::command_job::job_of;
-use super::results::{report_saved, saves_files};
+use super::results::{report_saved, saves_files, unsaved_options};
 use super::run_output::{self, FollowedRun};
 use super::waiting::wait_for_start;
 use super::{
@@ -265,8 +265,14 @@ async fn run_to_end(
     }
     let following = async {
         let ended = follow(master, output, args, job, &run).await?;
-        if saves_files(job) {
-            report_saved(master, &run, &ended.ended).await;
+        if saves_files(job)
+            && report_saved(master, &run, &ended.ended, &unsaved_options(args)).await
+            && ended.ended.status != "SUCCESS"
+            && let Some(path) = job["checkpoint"]["path"].as_str()
+        {
+            terminal::print_error(&format!(
+                "the run has no checkpoint: nothing was saved from {path} in its sandbox"
+            ));
         }
         anyhow::Ok(ended)
     };

@@ -29,6 +29,7 @@ use super::in_job::{OwnJob, code_of, command, variables};
 const ALLOCATION_FILE: &str = "nodes";
 /// Longer than the masters wait for a lost machine, so that they requeue the job before it fails.
 const MEETING_MAX: Duration = Duration::from_secs(600);
+const MEETING_USUAL: Duration = Duration::from_secs(20);
 const SECRET_WAIT_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A daemon that a task has left behind may keep its output open.
@@ -117,10 +118,15 @@ impl Allocation {
                 join(hub, secret, rank, &node).await
             }
         };
-        let met = timeout(MEETING_MAX, meeting).await;
-        let (nodes, links) = met.with_context(|| {
-            format!("the machines of the job have not met at {hub}: does a firewall block that port?")
-        })??;
+        let mut meeting = pin!(meeting);
+        let late = format!("the machines of the job have not met at {hub}: does a firewall block that port?");
+        let (nodes, links) = match timeout(MEETING_USUAL, &mut meeting).await {
+            Ok(met) => met?,
+            Err(_) => {
+                crate::output::terminal::print_error(&late);
+                timeout(MEETING_MAX, meeting).await.context(late)??
+            }
+        };
         let own = nodes
             .iter()
             .position(|other| other.address == node.address)
