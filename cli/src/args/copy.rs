@@ -47,8 +47,9 @@ pub struct CollectArgs {
     /// A file in it that the program writes last, such as ckpt/done. Nothing is saved while a file beside or below it is newer.
     #[arg(long, value_name = "FILE", value_parser = sandbox_path, requires = "checkpoint")]
     pub checkpoint_marker: Option<PathBuf>,
-    /// Continue from the checkpoint of the job's last run, after a time limit or a failure. --resume=previous takes the one before it.
-    #[arg(long, value_name = "WHICH", num_args = 0..=1, require_equals = true, default_missing_value = "latest", value_parser = ["latest", "previous"])]
+    /// Continue from the checkpoint of the job's last run, after a time limit or a failure. --resume=previous takes the one before
+    /// it, and --resume=RUN that of another run.
+    #[arg(long, value_name = "WHICH", num_args = 0..=1, require_equals = true, default_missing_value = "latest")]
     pub resume: Option<String>,
 }
 

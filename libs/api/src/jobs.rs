@@ -187,7 +187,8 @@ described_objects! {
         /// Variables for all its tasks, in place of any that have the same names.
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         pub env: BTreeMap<String, String>,
-        /// Takes over the checkpoints of the job's latest run that has any, and continues from the `latest` or the `previous` ones.
+        /// Takes over the checkpoints and variables of the run with this id. `latest` stands for the job's latest run with
+        /// checkpoints, and `previous` continues from the checkpoints before that run's last ones.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub resume: Option<String>,
         /// It waits for all of these. If one can no longer come true, it is stopped.

@@ -83,6 +83,18 @@ fn a_run_keeps_all_its_work_through_an_eviction_and_a_stop() -> anyhow::Result<(
         said.lines().find_map(|line| line.split_once("its checkpoint: clusterctl ")).context(said.clone())?;
     run(0, advice.1)?;
     assert_eq!(read("steps/out")?, "x\nx\n");
+
+    // A forgotten --resume strands nothing, and a run's variables pass on with its checkpoint.
+    run(
+        1,
+        "run --name rates --retries 0 --checkpoint c -- ! mkdir -p c; echo r$RATE >> c/n; cat c/n; exit 1",
+    )?;
+    run(1, "run --job rates --env RATE=7")?;
+    let said = run(1, "run --job rates")?;
+    let earlier = said.split_whitespace().find(|word| word.starts_with("--resume=")).context(said.clone())?;
+    ensure!(run(1, &format!("run --job rates {earlier}"))?.contains("r7\nr7\n"));
+    ensure!(run(1, &format!("run --job rates {earlier}"))?.contains("has taken it over"));
+    ensure!(run(1, "run --job rates --resume --env RATE=8")?.contains("r7\nr7\nr8\n"));
     Ok(())
 }
 

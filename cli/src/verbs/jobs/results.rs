@@ -109,12 +109,9 @@ pub(super) async fn save_failure(master: &MasterClient, id: &RunId) -> Option<St
 
 /// Returns the options of a run that are not a part of its job, each after a space.
 pub(super) fn unsaved_options(args: &RunArgs) -> String {
-    let env = args.env.iter().filter(|_| args.command.is_empty());
-    let env = env.map(|(name, value)| ("env", format!("{name}={value}")));
     let paths = args.results.collect.iter().map(|path| ("collect", shown_path(path)));
     let target = args.results.collect_to.iter().map(|path| ("collect-to", shown_path(path)));
-    Vec::from_iter(env.chain(paths).chain(target).map(|(name, value)| format!(" --{name}={}", quote(&value))))
-        .concat()
+    Vec::from_iter(paths.chain(target).map(|(name, value)| format!(" --{name}={}", quote(&value)))).concat()
 }
 
 /// Says what a run that has ended could not save, and what can be done with its checkpoint. Returns whether it has saved none,
@@ -135,13 +132,33 @@ pub(super) async fn report_saved(
             true => format!("to fetch its last checkpoint: clusterctl collect {id}"),
             false => {
                 format!(
-                    "to continue from its checkpoint: clusterctl run --job {} --resume{failed}{options}",
-                    id.job
+                    "to continue from its checkpoint: clusterctl run --job {} --resume={}{failed}{options}",
+                    id.job,
+                    id.name()
                 )
             }
         });
+        if ended.status != "SUCCESS"
+            && ended.tasks.iter().filter(|task| task.status == "TASK_FAILED").count() > 1
+        {
+            terminal::print_error(
+                "if the program cannot read that checkpoint, --resume=previous takes the one before it",
+            );
+        }
     }
     saved.checkpoints.is_empty() && saved.failure.is_none()
+}
+
+/// Returns a note for a run that starts from nothing, if the one before it has left unfinished work.
+pub(super) async fn unresumed_note(master: &MasterClient, id: &RunId) -> Option<String> {
+    let before = runs_before(master, id).await.ok()?.into_iter().next()?;
+    let RunFiles { id, run, saved } = RunFiles::of_one(master, before).await.ok()?;
+    (run.status != "SUCCESS" && !saved.checkpoints.is_empty()).then(|| {
+        format!(
+            "note: this run starts from the beginning. --resume={} would continue the one before it",
+            id.name()
+        )
+    })
 }
 
 /// Whether a job keeps results or checkpoints.
@@ -273,6 +290,12 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
             let last = BTreeSet::from_iter(tasks.iter().map(|task| &task.id));
             let earlier =
                 Vec::from_iter(saved.tasks.iter().filter(|task| !last.contains(&task.id)).map(saved_task));
+            for task in &run.tasks {
+                if super::run_output::is_lost_and_replaced(run, &task.id) && !stored.contains(&task.id) {
+                    let (attempt, reason) = (split_task_id(&task.id).1, text(task.message.as_ref()));
+                    terminal::print_error(&format!("attempt {attempt} has saved no output: {reason}"));
+                }
+            }
             for file in LogFile::ALL {
                 collection.fetch(&with_output, Path::new(file.name())).await;
                 collection.fetch_earlier(&earlier, file).await;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::command_job::job_of;
-use super::results::{report_saved, saves_files, unsaved_options};
+use super::results::{report_saved, saves_files, unresumed_note, unsaved_options};
 use super::run_output::{self, FollowedRun};
 use super::waiting::wait_for_start;
 use super::{
@@ -194,10 +194,15 @@ fn with_lasting_group(error: anyhow::Error, job: &Value) -> anyhow::Error {
     }
 }
 
-/// Returns what the run has besides the definition of its job. The variables of a command are a part of that definition.
+/// Returns what the run has besides the definition of its job. The variables of a command are a part of that definition, but
+/// also have to replace those that a resumed run passes on.
 fn parameters_of(args: &RunArgs) -> RunParameters {
-    let env: BTreeMap<String, String> =
-        args.env.iter().filter(|_| args.command.is_empty()).cloned().collect();
+    let env: BTreeMap<String, String> = args
+        .env
+        .iter()
+        .filter(|_| args.command.is_empty() || args.results.resume.is_some())
+        .cloned()
+        .collect();
     RunParameters { env, resume: args.results.resume.clone(), ..RunParameters::default() }
 }
 
@@ -259,6 +264,9 @@ async fn run_to_end(
         None => error,
     })?;
     let run: RunId = format!("{id}/{}", parse::<RunDetails>(&answer)?.id).parse()?;
+    if job["checkpoint"].is_object() && args.results.resume.is_none() && signal.is_none() {
+        unresumed_note(master, &run).await.iter().for_each(|note| terminal::print_error(note));
+    }
     if args.detach && signal.is_none() {
         print_answer(output, &answer, &run.to_string())?;
         return Ok(ExitCode::SUCCESS);

@@ -176,7 +176,7 @@ fn retries(run: &RunDetails) -> Vec<(String, String)> {
 }
 
 /// Whether a task has failed without an exit code, as those of a lost agent do, and its instance has a later attempt.
-fn is_lost_and_replaced(run: &RunDetails, id: &str) -> bool {
+pub(super) fn is_lost_and_replaced(run: &RunDetails, id: &str) -> bool {
     let (instance, number) = split_task_id(id);
     let mut attempts = run.tasks.iter().map(|task| split_task_id(&task.id));
     run.tasks

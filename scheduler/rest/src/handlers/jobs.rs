@@ -377,8 +377,13 @@ pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
         (read_parameters(body)?, request.query.flag("attach", false) && level.since_0_4());
     let only_failed = request.query.flag("failed", false);
     let RunParameters { env, resume, after, after_any } = parameters;
-    let resumes = serde_json::from_value(json!(resume))
-        .map_err(|error| ApiError::unprocessable(format!("resume: {error}")))?;
+    let (resumes, resumed_run) = match (serde_json::from_value(json!(resume)), resume) {
+        (Err(_), Some(run)) => {
+            let name = run.strip_prefix(&format!("{job}/")).unwrap_or(&run);
+            (Some(state::CheckpointChoice::Latest), Some(run_id(&job, name)?))
+        }
+        (choice, _) => (choice.unwrap_or_default(), None),
+    };
     if after.len() > DEPENDENCIES_MAX {
         return Err(ApiError::unprocessable(format!(
             "after: a run can wait for at most {DEPENDENCIES_MAX} others"
@@ -394,7 +399,8 @@ pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
         )
     })?;
     let awaits = state::AwaitedRuns { runs, needs_one: after_any && !after.is_empty() };
-    let command = Command::Job(RunRequest { job, is_attached, env, only_failed, resumes, awaits }.into());
+    let command =
+        Command::Job(RunRequest { job, is_attached, env, only_failed, resumes, resumed_run, awaits }.into());
     let run = match changes::propose(api, command).await? {
         Outcome::RunStarted { id } => id,
         Outcome::Refused(refusal) => return Err(refusal.into()),

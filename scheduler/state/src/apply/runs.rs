@@ -48,11 +48,21 @@ impl ApplyContext<'_> {
         {
             return Err(JobRefusal::NoRun(unknown.clone()));
         }
-        let inherited =
-            request.resumes.map(|choice| self.state.checkpoints_to_resume(job, choice)).transpose()?;
-        let id = self.create_run(request, None, None).ok_or_else(|| JobRefusal::NoJob(job.clone()))?;
+        let (mut request, mut inherited) = (request.clone(), Vec::new());
+        if let Some(choice) = request.resumes {
+            let earlier;
+            (earlier, inherited) =
+                self.state.checkpoints_to_resume(job, choice, request.resumed_run.as_ref())?;
+            for (name, value) in earlier.env.iter() {
+                request.env.entry(name.clone()).or_insert_with(|| value.clone());
+            }
+            spec::job::check_parameters(&request.env).map_err(|_| {
+                JobRefusal::NotResumable("both runs together have too many variables".to_owned())
+            })?;
+        }
+        let id = self.create_run(&request, None, None).ok_or_else(|| JobRefusal::NoJob(job.clone()))?;
         let info = self.state.runs[&id].info.clone();
-        for (key, position, mut files) in inherited.unwrap_or_default() {
+        for (key, position, mut files) in inherited {
             files.run = id.clone();
             files.tasks[0].instance = info.task_id(position, 1).instance.uuid;
             Arc::make_mut(&mut self.state.store.trees[&key]).saved = Some(files.into());
@@ -141,6 +151,8 @@ impl ApplyContext<'_> {
             true => self.state.job(job)?.saved_by.clone(),
             false => self.state.submitter_for(self.requester.as_ref()),
         };
+        let is_resumable =
+            self.state.job(job)?.job.checkpoint.is_some() && self.state.feature_level().since_0_6();
         let entry = self.state.jobs.get_mut(job).map(Arc::make_mut)?;
         let instances = array.as_ref().map_or(entry.job.instances(), |array| array.indexes.count());
         self.ids.skip(instances.saturating_sub(1));
@@ -170,6 +182,7 @@ impl ApplyContext<'_> {
             array: array.map(Arc::new),
             submitter,
             awaits: request.awaits.clone(),
+            env: if is_resumable { request.env.clone() } else { Default::default() },
         };
         let (gang, mut saved) = (Gang::of(&entry.job), entry.job.clone());
         if !request.env.is_empty() {
@@ -371,7 +384,7 @@ impl ApplyContext<'_> {
         let identity = task.identity.as_deref();
         // A sidecar may also fail while it is being stopped, which does not fail the attempt.
         let has_failed = !matches!(ending.state, TaskState::Finished | TaskState::Killed);
-        Arc::new(Attempt {
+        let mut attempt = Attempt {
             number: task.id.incarnation,
             agent: task.agent.clone(),
             host: host.unwrap_or_default(),
@@ -386,7 +399,17 @@ impl ApplyContext<'_> {
             passed: 0,
             instance: identity.map(InstanceIdentity::name).unwrap_or_default(),
             container: task.failed_container().filter(|_| has_failed).map(str::to_owned),
-        })
+        };
+        let run =
+            task.id.run().and_then(|id| self.state.runs.get(id)).filter(|run| run.job.checkpoint.is_some());
+        if has_failed
+            && run.is_some_and(|run| self.state.falls_back(run, task.id.instance.uuid, Some(&attempt)))
+        {
+            attempt
+                .message
+                .push_str("; its latest checkpoint may be unreadable, so a retry goes back by one");
+        }
+        Arc::new(attempt)
     }
 
     /// Records the end of a run's task, which was removed from the state. The run ends, or waits for its next

@@ -10,7 +10,7 @@ use spec::job::saved_files::sandbox_path;
 use spec::wire::TaskState;
 use uuid::Uuid;
 
-use super::{JobRefusal, Run, SavedFiles, SavedTree, State};
+use super::{Attempt, JobRefusal, Run, RunInfo, SavedFiles, SavedTree, State};
 
 /// After this many failures without a new checkpoint, one attempt gets the previous one. A single failure may have any cause.
 const FAILURES_BEFORE_PREVIOUS: usize = 2;
@@ -24,6 +24,9 @@ pub enum CheckpointChoice {
     /// The one before it.
     Previous,
 }
+
+/// With the position of its instance.
+type InheritedCheckpoint = (TreeKey, u32, SavedFiles);
 
 impl State {
     /// Returns the latest and the previous checkpoint of an instance.
@@ -49,12 +52,20 @@ impl State {
     }
 
     fn chosen_checkpoint(&self, run: &Run, instance: Uuid) -> Option<SavedTree<'_>> {
-        let [latest, previous] = self.checkpoints_of(&run.info.id, instance);
-        let (_, record, files) = latest?;
-        let failures = run.info.attempts.iter().filter(|attempt| {
+        self.checkpoints_of(&run.info.id, instance)[usize::from(self.falls_back(run, instance, None))]
+    }
+
+    /// Whether an instance's next attempt gets its previous checkpoint, counting an attempt that is just `ending`.
+    pub(crate) fn falls_back(&self, run: &Run, instance: Uuid, ending: Option<&Attempt>) -> bool {
+        let [Some((_, record, files)), previous] = self.checkpoints_of(&run.info.id, instance) else {
+            return false;
+        };
+        let own = run.info.attempts.iter().map(|attempt| &**attempt).filter(|attempt| {
             let restarts_all = run.gang.is_some() && !run.job.restart_of(attempt.rank).is_alone();
-            (restarts_all || run.info.task_of(attempt).instance.uuid == instance)
-                && attempt.state == TaskState::Failed
+            restarts_all || run.info.task_of(attempt).instance.uuid == instance
+        });
+        let failures = own.chain(ending).filter(|attempt| {
+            attempt.state == TaskState::Failed
                 && attempt
                     .exit_code
                     .is_some_and(|code| u32::try_from(code).ok() != run.job.run.restart.requeue_exit_code)
@@ -62,7 +73,7 @@ impl State {
         });
         let is_unreadable = failures.count() % (FAILURES_BEFORE_PREVIOUS + 1) == FAILURES_BEFORE_PREVIOUS;
         // Before the very first checkpoint there was none.
-        if is_unreadable && (previous.is_some() || files.generation == 1) { previous } else { latest }
+        is_unreadable && (previous.is_some() || files.generation == 1)
     }
 
     /// Returns the checkpoint of its own instance from which a task continues.
@@ -91,27 +102,34 @@ impl State {
         if keeps_previous || !self.feature_level().since_0_6() { latest } else { previous }
     }
 
-    /// Returns the checkpoints that a new run of a job takes over, each with the position of its instance.
+    /// Returns the run that a new one of a job continues, and its checkpoints.
     pub(crate) fn checkpoints_to_resume(
         &self,
         id: &JobId,
         choice: CheckpointChoice,
-    ) -> Result<Vec<(TreeKey, u32, SavedFiles)>, JobRefusal> {
+        named: Option<&RunId>,
+    ) -> Result<(&RunInfo, Vec<InheritedCheckpoint>), JobRefusal> {
+        let is_meant = |run: &RunId| named.is_none_or(|named| named == run);
         let refuse = |reason| Err(JobRefusal::NotResumable(reason));
         let entry = self.job(id).ok_or_else(|| JobRefusal::NoJob(id.clone()))?;
         let Some(spec) = &entry.job.checkpoint else {
             return refuse(format!("the job {id} keeps no checkpoint"));
         };
-        if let Some(active) = self.runs_of(id).next() {
+        if let Some(active) = self.runs_of(id).find(|run| is_meant(&run.info.id)) {
             return refuse(format!("the run {} has not ended", active.info.id));
         }
         let mut saved = Vec::from_iter(self.saved_of_job(id).filter(|(_, record, files)| {
             files.is_checkpoint && self.expiry_of_saved(record).is_some_and(|at| at > self.now)
         }));
-        let has_any = |run: &RunId| saved.iter().any(|(.., files)| files.run == *run);
+        let has_any = |run: &RunId| is_meant(run) && saved.iter().any(|(.., files)| files.run == *run);
         let Some(last) = entry.ended_runs().into_iter().map(|run| &run.info).find(|run| has_any(&run.id))
         else {
-            return refuse(format!("the store has no checkpoint of {id}"));
+            return refuse(match named {
+                Some(run) => format!(
+                    "the store has no checkpoint of {run}; if a later run has taken it over, resume that one"
+                ),
+                None => format!("the store has no checkpoint of {id}"),
+            });
         };
         saved.retain(|(.., files)| files.run == last.id);
         if !saved.iter().any(|(.., files)| files.has_directory(&spec.path)) {
@@ -138,7 +156,7 @@ impl State {
             let is_previous = files.is_previous != swapped.contains(&task.instance);
             inherited.push((key.clone(), position, SavedFiles { is_previous, ..files.clone() }));
         }
-        Ok(inherited)
+        Ok((last, inherited))
     }
 }
 

@@ -162,6 +162,8 @@ pub struct RunInfo {
     pub submitter: Submitter,
     /// The runs that it waits for.
     pub awaits: super::AwaitedRuns,
+    /// The variables of this run alone, if it has a checkpoint. A run that resumes it inherits them.
+    pub env: std::collections::BTreeMap<String, String>,
 }
 
 base::tagged_fields!(RunInfo {
@@ -187,6 +189,7 @@ base::tagged_fields!(RunInfo {
     21 submitter = Submitter::default();
     25 save_failure = None;
     26 awaits = super::AwaitedRuns::default();
+    27 env = std::collections::BTreeMap::new();
 });
 
 /// A run that has not ended yet.

@@ -66,6 +66,8 @@ pub struct RunRequest {
     pub only_failed: bool,
     /// Whether it continues from the checkpoints of an earlier run.
     pub resumes: Option<CheckpointChoice>,
+    /// That run, if not the latest one with a checkpoint.
+    pub resumed_run: Option<RunId>,
     /// The runs that it waits for.
     pub awaits: AwaitedRuns,
 }
@@ -77,6 +79,7 @@ base::tagged_fields!(RunRequest {
     4 only_failed = false;
     5 resumes = None;
     6 awaits = AwaitedRuns::default();
+    7 resumed_run = None;
 });
 base::serde_as_tagged_fields!(RunRequest);
 
@@ -89,6 +92,7 @@ impl RunRequest {
             env: BTreeMap::new(),
             only_failed: false,
             resumes: None,
+            resumed_run: None,
             awaits: AwaitedRuns::default(),
         }
     }

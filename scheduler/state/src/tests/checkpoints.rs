@@ -78,6 +78,8 @@ fn two_failures_without_a_save_lead_to_the_previous_checkpoint_and_one_more_back
     let saves: [&[u8]; 10] = [&[1], &[], &[], &[], &[2, 3], &[4], &[], &[], &[], &[]];
     let got = saves.map(|saves| attempt(&mut test, &run, saves, 1).unwrap_or(0));
     assert_eq!(got, [0, 1, 1, 0, 1, 3, 4, 4, 2, 4]);
+    let announced = test.state.runs[&run].info.attempts.iter().filter(|it| it.message.contains("goes back"));
+    assert_eq!(Vec::from_iter(announced.map(|attempt| attempt.number)), [3, 8]);
 }
 
 #[test]

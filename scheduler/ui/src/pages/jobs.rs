@@ -309,7 +309,7 @@ fn attempts(context: &PageContext<'_>, info: &RunInfo, is_open: bool) -> Markup 
                 @if let Some(at) = saved.expires_at { " until " (at) }
                 ": " code { "clusterctl collect " (info.id) @if saved.tasks.is_empty() { " --checkpoint" } }
                 @if saved.expires_at.is_some() && !saved.checkpoints.is_empty() {
-                    ". To continue from there: " code { "clusterctl run --job " (info.id.job) " --resume" }
+                    ". To continue from there: " code { "clusterctl run --job " (info.id.job) " --resume=" (info.id.name()) }
                 }
             }
         }

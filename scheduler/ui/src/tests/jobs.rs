@@ -26,6 +26,7 @@ fn failed_run(job: &Job, name: &str, ended_at: Timestamp) -> Arc<EndedRun> {
     };
     let info = RunInfo {
         awaits: Default::default(),
+        env: Default::default(),
         id: RunId::new(job.id.clone(), name).unwrap(),
         created_at: ended_at,
         planned_for: None,
