@@ -16,9 +16,9 @@ use ingress::{IngressClient, IngressOptions, IngressStatus};
 use routes::{IngressProblem, IngressReport};
 use spec::wire::{AgentMessage, FRAME_BYTES_MAX, RoutesPart};
 use system::files;
+use system::tasks::spawn_blocking;
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
@@ -99,7 +99,7 @@ impl IngressHandle {
             applied: None,
         };
         let (input, receiver) = watch::channel(SupervisorInput::default());
-        let supervisor = AbortOnDropHandle::new(tokio::spawn(supervisor.run(receiver)));
+        let supervisor = AbortOnDropHandle::new(system::tasks::spawn(supervisor.run(receiver)));
         Some(Self { input, replica: Replica::default(), _supervisor: supervisor })
     }
 
@@ -251,7 +251,7 @@ impl IngressSupervisor {
 
     async fn start_embedded(&mut self) -> io::Result<IngressStatus> {
         let serving = ingress::serve(self.options.clone(), std::future::pending());
-        let mut serving = AbortOnDropHandle::new(tokio::spawn(serving));
+        let mut serving = AbortOnDropHandle::new(system::tasks::spawn(serving));
         let status = tokio::select! {
             status = self.started() => status?,
             ended = &mut serving => return ended?.and(Err(io::Error::other("it has ended at once"))),

@@ -238,6 +238,8 @@ pub struct HollowOptions {
     /// Number of racks among the agents of one process. Each agent gets an attribute `rack` with the value
     /// `r0`, `r1` and so on.
     pub racks: Option<u32>,
+    /// If set, the agents of one process follow the tables, and this many of them stand for ingresses.
+    pub ingresses: Option<u32>,
 }
 
 /// An option value that could not be parsed, with the reason.

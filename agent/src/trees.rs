@@ -99,7 +99,7 @@ impl TreeCache {
         let store = self.store.clone();
         let (done, unpacked) = tokio::sync::oneshot::channel();
         // The thread has the lock, since it outlives a launch that is cancelled.
-        tokio::task::spawn_blocking(move || {
+        system::tasks::spawn_blocking(move || {
             let (variant, user) = variant_for(&found.tree, user);
             let shown = read_only_tree(&found.tree, user);
             let result =
@@ -284,7 +284,7 @@ impl TreeCache {
             sleep(SPACE_INTERVAL).await;
             let store = self.store.clone();
             let measured =
-                tokio::task::spawn_blocking(move || (!store.is_empty()).then(|| store.is_short_of_space()));
+                system::tasks::spawn_blocking(move || (!store.is_empty()).then(|| store.is_short_of_space()));
             let Ok(Some(is_short)) = measured.await else { continue };
             if is_short || collected_at.is_none_or(|at| at.elapsed() >= COLLECTION_INTERVAL) {
                 match self
@@ -306,7 +306,7 @@ impl TreeCache {
         let unused_since = SystemTime::now() - kept_for;
         let held: Vec<TreeKey> = self.ask(StoreRequest::Held).await?.into_json(MANIFEST_BYTES_MAX).await?;
         let store = self.store.clone();
-        let collected = tokio::task::spawn_blocking(move || store.collect(&held, unused_since)).await;
+        let collected = system::tasks::spawn_blocking(move || store.collect(&held, unused_since)).await;
         Ok(collected.map_err(io::Error::other)??)
     }
 
@@ -326,6 +326,6 @@ impl TreeCache {
         work: impl FnOnce(&BlockStore, &TreeKey) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (store, key) = (self.store.clone(), key.clone());
-        tokio::task::spawn_blocking(move || work(&store, &key)).await.map_err(io::Error::other)?
+        system::tasks::spawn_blocking(move || work(&store, &key)).await.map_err(io::Error::other)?
     }
 }

@@ -25,6 +25,7 @@ use master::replication::state_machine::StateMachine;
 use master::{certificates, route_certificates, rpc, tree_store};
 use state::{Command, MasterInfo};
 use system::files;
+use system::tasks::boxed;
 use tokio::net::{TcpListener, UdpSocket, UnixListener};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -150,7 +151,7 @@ impl Master {
         cluster.tls.set_number(log.identity().id)?;
         // A master opens its log once.
         let _ = cluster.raft_group.set(log.identity().raft_group);
-        tasks.spawn(certificates::run(cluster.clone(), contacts.clone(), shutdown.clone()));
+        tasks.spawn(boxed(certificates::run(cluster.clone(), contacts.clone(), shutdown.clone())));
 
         let membership = Membership::new(cluster.clone(), log.clone(), info);
         let peers = Peers::new(
@@ -162,32 +163,43 @@ impl Master {
             shutdown.clone(),
         );
         let agent_server = AgentServer::new(cluster.clone(), shutdown.clone());
-        tasks.spawn(peers.clone().run(reporter));
-        tasks.spawn(membership::serve(
+        tasks.spawn(boxed(peers.clone().run(reporter)));
+        tasks.spawn(boxed(membership::serve(
             membership.clone(),
             peers.clone(),
             receivers.raft_requests,
             shutdown.clone(),
-        ));
-        tasks.spawn(proposer::run(receivers.commands, cluster.clone(), log.clone(), shutdown.clone()));
-        tasks.spawn(assign_cluster_id(cluster.clone(), shutdown.clone()));
-        tasks.spawn(control_driver::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(load_driver::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(problem_reporter::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(master::notifications::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(route_certificates::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(master::volumes::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(master::leader::expiry_driver::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(master::leader::front_door_driver::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(master::leader::log_shipping::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(tree_store::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(load_copies::run(cluster.clone(), peers.clone(), data_dir.clone(), shutdown.clone()));
-        tasks.spawn(leader_probe::run(cluster.clone(), shutdown.clone()));
-        tasks.spawn(membership::watch_disk(membership.clone(), data_dir.clone(), shutdown.clone()));
-        tasks.spawn(disk_reports::run(cluster.clone(), peers.clone(), data_dir, shutdown.clone()));
+        )));
+        tasks.spawn(boxed(proposer::run(receivers.commands, cluster.clone(), log.clone(), shutdown.clone())));
+        tasks.spawn(boxed(assign_cluster_id(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(control_driver::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(load_driver::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(problem_reporter::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(master::notifications::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(route_certificates::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(master::volumes::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(master::leader::expiry_driver::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(master::leader::front_door_driver::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(master::leader::log_shipping::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(tree_store::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(load_copies::run(
+            cluster.clone(),
+            peers.clone(),
+            data_dir.clone(),
+            shutdown.clone(),
+        )));
+        tasks.spawn(boxed(leader_probe::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(membership::watch_disk(membership.clone(), data_dir.clone(), shutdown.clone())));
+        tasks.spawn(boxed(disk_reports::run(cluster.clone(), peers.clone(), data_dir, shutdown.clone())));
         let server = agent_server.clone();
-        tasks.spawn(async move { server.run(receivers.streams).await });
-        tasks.spawn(rpc::serve(sockets.rpc, cluster.clone(), agent_server, peers.clone(), shutdown.clone()));
+        tasks.spawn(boxed(async move { server.run(receivers.streams).await }));
+        tasks.spawn(boxed(rpc::serve(
+            sockets.rpc,
+            cluster.clone(),
+            agent_server,
+            peers.clone(),
+            shutdown.clone(),
+        )));
         update_names(&tasks, &cluster, &peers, names, &shutdown);
         tasks.close();
         info!(http = %cluster.options.http, rpc = %cluster.options.rpc, dns = %cluster.options.dns, "master started");

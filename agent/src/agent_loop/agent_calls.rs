@@ -58,7 +58,7 @@ impl AgentLoop {
             {
                 let report =
                     copy_calls::report(self.disk.clone(), self.options.gc_disk_headroom, leader.clone());
-                tokio::spawn(async move {
+                system::tasks::spawn(async move {
                     tokio::select! {
                         () = report => {}
                         () = leader.closed() => {}
@@ -68,7 +68,7 @@ impl AgentLoop {
         }
     }
 
-    /// Opens a tunnel and answers the call on it.
+    /// Opens a tunnel and answers the calls on it.
     pub(super) fn open_tunnel(&mut self, stream: u64) {
         self.connect_leader_client();
         let (leader, events) = (self.leader_client.clone(), self.operations.events());
@@ -81,12 +81,14 @@ impl AgentLoop {
             }
         };
         let peers = self.peers.clone();
-        let on_call = move |call: AgentCall, body: TransferBody| peers.answer(call, body, on_call);
+        let on_call = move |call: AgentCall, body: TransferBody| {
+            Some(peers.clone().answer(call, body, on_call.clone()))
+        };
         self.start_task_stream(stream, None, move |sender| async move {
             match leader.open_tunnel(Some(stream)).await {
                 // The stream gets no end, since that could overtake the answer.
                 Ok(connection) => {
-                    if let Err(error) = tunnel::serve(connection, on_call).await {
+                    if let Err(error) = tunnel::serve_each(connection, on_call).await {
                         debug!(%error, "tunnel closed");
                     }
                 }

@@ -178,7 +178,7 @@ impl AgentLoop {
         names.retain(|name| !live.contains_key(name) && name.contains(".instance-"));
         let (disk, headroom) = (self.disk.clone(), self.options.gc_disk_headroom);
         let docker_socket = self.options.docker_socket.clone();
-        let starting = tokio::task::spawn_blocking(move || {
+        let starting = system::tasks::spawn_blocking(move || {
             let mut collector = SandboxCollector::new(&disk, headroom, names.into_iter());
             collector.docker_socket = docker_socket;
             collector.make_room();
@@ -306,7 +306,7 @@ impl AgentLoop {
                 let (disk, events) = (self.disk.clone(), self.operations.events());
                 let socket = self.options.docker_socket.clone();
                 self.operations.spawn(async move {
-                    let removing = tokio::task::spawn_blocking(move || {
+                    let removing = system::tasks::spawn_blocking(move || {
                         disk.volumes().remove(volumes, socket.as_deref())
                     });
                     if let Ok(removed) = removing.await {

@@ -142,6 +142,7 @@ fn options_of_agent(options: &AgentOptions, number: u32) -> AgentOptions {
     options.hostname = Some(format!("{name}-{number:04}"));
     options.hollow.seed = options.hollow.seed.wrapping_add(u64::from(number));
     let others = number.saturating_sub(1);
+    options.hollow.ingresses = options.hollow.ingresses.map(|count| count.saturating_sub(others));
     options.ip = match options.ip {
         IpAddr::V4(first) => Ipv4Addr::from_bits(first.to_bits().wrapping_add(others)).into(),
         IpAddr::V6(first) => Ipv6Addr::from_bits(first.to_bits().wrapping_add(others.into())).into(),

@@ -13,7 +13,8 @@ use futures_util::StreamExt;
 use spec::streams::log_frame::{LogFrame, PART_BYTES_MAX};
 use spec::task::fault::TaskFault;
 use spec::wire::{LogFile, OpenLog, StreamError};
-use tokio::task::{spawn_blocking, yield_now};
+use system::tasks::spawn_blocking;
+use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::task_streams::TaskStreamSender;

@@ -155,7 +155,7 @@ impl MasterConnection {
             let ended = run_connection(attempt, &shared, &contact, into_agent, queue).await;
             ended.unwrap_or_else(|error| error)
         };
-        let task = AbortOnDropHandle::new(tokio::spawn(connection));
+        let task = AbortOnDropHandle::new(system::tasks::spawn(connection));
         Self { incoming, outgoing, stream_outgoing, task }
     }
 
@@ -406,6 +406,9 @@ impl AgentLoop {
             ConnectionEvent::Message(MasterMessage::OpenTunnel { stream }) => self.open_tunnel(stream),
             ConnectionEvent::Message(MasterMessage::PrePull(request)) => self.pre_pull(request),
             ConnectionEvent::Message(MasterMessage::Routes(part)) => {
+                if part.is_last {
+                    self.hollow_tables.received = part.version;
+                }
                 if let Some(ingress) = self.ingress.as_mut().filter(|ingress| ingress.has_leader())
                     && let Err(error) = ingress.on_part(&part)
                 {
@@ -463,6 +466,7 @@ impl AgentLoop {
         self.task_streams.clear();
         self.leader_client.set_session(None);
         self.connection = None;
+        self.hollow_tables = Default::default();
         if let Some(ingress) = self.ingress.as_mut().filter(|ingress| ingress.has_leader()) {
             ingress.set_leader(None);
         }
@@ -473,6 +477,11 @@ impl AgentLoop {
 
     /// Lets the supervisors of the ingress and the network report to the leader, once a session is open.
     pub(super) fn connect_supervisors(&mut self) {
+        if self.options.hollow.ingresses.is_some()
+            && let Some(leader) = self.outgoing()
+        {
+            self.hollow_tables.report(&self.options.hollow, &leader);
+        }
         if self.network.as_ref().is_some_and(|network| !network.has_leader())
             && let Some(leader) = self.outgoing()
             && let Some(network) = &mut self.network

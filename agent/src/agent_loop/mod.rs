@@ -8,6 +8,7 @@ mod effects;
 mod exec;
 mod forward;
 mod hollow_agents;
+mod hollow_tables;
 mod logged_cause;
 mod logs;
 pub(crate) mod master_connection;
@@ -224,6 +225,7 @@ struct AgentLoop {
     resolver: TaskResolver,
     ingress: Option<IngressHandle>,
     network: Option<NetworkHandle>,
+    hollow_tables: hollow_tables::HollowTables,
     core: Core,
     clock_jumps: JumpDetector,
     operations: Operations,
@@ -350,10 +352,10 @@ impl AgentLoop {
         let leader_client = LeaderClient::new(shared.dialer.clone());
         let trees = TreeCache::new(disk.root(), options.gc_disk_headroom, leader_client.clone());
         if !hollow {
-            tokio::spawn(end.clone().run_until_cancelled_owned(trees.clone().collect_periodically()));
+            system::tasks::spawn(end.clone().run_until_cancelled_owned(trees.clone().collect_periodically()));
         }
         let peers = Peers::new(shared.dialer.clone(), transfer::BandwidthLimit::new(options.transfer_limit));
-        if !hollow {
+        if !hollow || options.hollow.ingresses.is_some() {
             peers.listen(SocketAddr::new(options.ip, options.transfer_port), end.clone()).await;
         }
         let mut agent = Self {
@@ -374,6 +376,7 @@ impl AgentLoop {
             usage_history: UsageHistory::default(),
             collector: None,
             files_review: Arc::default(),
+            hollow_tables: Default::default(),
             next_disk_check: Arc::default(),
             deleting_image: Arc::default(),
             log_rotator: None,

@@ -193,13 +193,13 @@ impl Operations {
     /// Runs a future beside the agent loop; it is cancelled when the loop ends.
     pub(super) fn spawn(&mut self, operation: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         while self.calls.try_join_next().is_some() {}
-        self.calls.spawn(operation)
+        self.calls.spawn(system::tasks::boxed(operation))
     }
 
     /// Runs a write to the agent's disk beside the agent loop, which learns of waits from `wait_min` on. It is finished even if
     /// the loop has ended.
     pub(super) fn write(&mut self, wait_min: Duration, function: impl FnOnce() + Send + 'static) {
-        let (note, writing) = (note_waits(self.events(), wait_min), tokio::task::spawn_blocking(function));
+        let (note, writing) = (note_waits(self.events(), wait_min), system::tasks::spawn_blocking(function));
         self.spawn(async move { drop(measured(writing, note).await) });
     }
 
@@ -391,7 +391,7 @@ impl Operations {
                         if let Some(disk) = batch_disk {
                             let task = watched.clone();
                             let read = move || batch::passed(&disk.sandboxes().path(&task));
-                            exit.passed = tokio::task::spawn_blocking(read).await.ok().flatten();
+                            exit.passed = system::tasks::spawn_blocking(read).await.ok().flatten();
                         }
                         let exit = logs::with_logged_cause(&*runtime, &watched, exit).await;
                         break AgentEvent::Exited(watched, exit);
@@ -405,7 +405,7 @@ impl Operations {
             };
             let _ = events.send(event).await;
         };
-        self.exit_waits.insert(task, AbortOnDropHandle::new(tokio::spawn(waiting)));
+        self.exit_waits.insert(task, AbortOnDropHandle::new(system::tasks::spawn(waiting)));
     }
 
     fn forward_exits(&mut self, runtime: Arc<dyn Runtime>) {
@@ -417,7 +417,7 @@ impl Operations {
                     let _ = events.send(AgentEvent::Exited(task, exit)).await;
                 }
             };
-            AbortOnDropHandle::new(tokio::spawn(forwarding))
+            AbortOnDropHandle::new(system::tasks::spawn(forwarding))
         });
     }
 
@@ -457,7 +457,7 @@ impl Operations {
         };
         let events = self.events();
         self.spawn(async move {
-            if tokio::task::spawn_blocking(move || cgroup.kill_all()).await.is_ok_and(|is_empty| is_empty) {
+            if system::tasks::spawn_blocking(move || cgroup.kill_all()).await.is_ok_and(|is_empty| is_empty) {
                 let _ = events.send(AgentEvent::Vanished(task)).await;
             }
         });
@@ -536,7 +536,7 @@ impl Operations {
                 self.freezer.clone(),
                 self.events(),
             );
-            AbortOnDropHandle::new(tokio::spawn(
+            AbortOnDropHandle::new(system::tasks::spawn(
                 self.freezer.clone().suspending(task.clone(), Box::pin(checking)),
             ))
         });
@@ -547,7 +547,7 @@ impl Operations {
     /// Follows the `HEALTHCHECK` of a task's image until the other checks of the task are stopped.
     pub(super) fn follow_image_check(&mut self, runtime: Arc<dyn Runtime>, task: TaskId) {
         let (events, checks) = (self.events.clone(), self.checks.entry(task.clone()).or_default());
-        checks.push(AbortOnDropHandle::new(tokio::spawn(async move {
+        checks.push(AbortOnDropHandle::new(system::tasks::spawn(async move {
             let report =
                 |health| async { drop(events.send(AgentEvent::ImageChecked(task.clone(), health)).await) };
             image_health::follow(&*runtime, &task, report).await;
@@ -656,7 +656,7 @@ pub(super) async fn measure_machine(
     let mut dirs = vec![disk.root().to_owned()];
     dirs.extend(docker.into_iter().flat_map(|docker| docker.storage_dirs()).cloned());
     // A disk that hangs blocks a thread, and no event loop.
-    let measuring = tokio::task::spawn_blocking(move || {
+    let measuring = system::tasks::spawn_blocking(move || {
         let write_error = disk.check_writable().err();
         MachineCheck {
             docker: None,
@@ -759,7 +759,8 @@ async fn make_sandbox(
         secrets.write(&sandbox, kind, owner)?;
         Ok(users)
     };
-    let made = tokio::task::spawn_blocking(making).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+    let made =
+        system::tasks::spawn_blocking(making).await.unwrap_or_else(|error| Err(io::Error::other(error)));
     made.map_err(|error| RuntimeError::of_io(&error, format!("{NO_SANDBOX}: {error}")))
 }
 

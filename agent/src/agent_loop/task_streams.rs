@@ -27,7 +27,8 @@ impl TaskStream {
         F: Future<Output = ()> + Send + 'static,
     {
         let window = Arc::new(Semaphore::new(STREAM_WINDOW as usize));
-        let task = tokio::spawn(sending(TaskStreamSender { stream, outgoing, window: window.clone() }));
+        let task =
+            system::tasks::spawn(sending(TaskStreamSender { stream, outgoing, window: window.clone() }));
         Self { window, input, _task: AbortOnDropHandle::new(task) }
     }
 

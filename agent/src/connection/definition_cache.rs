@@ -28,7 +28,7 @@ impl DefinitionCache {
             return Ok(app);
         }
         // Parsed without the lock, so that other agents can parse other definitions.
-        let app = Arc::new(serde_json::from_slice(json)?);
+        let app = App::from_json(json)?;
         Ok(self.cached().put(json.into(), app))
     }
 

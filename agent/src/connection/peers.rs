@@ -62,7 +62,7 @@ impl Peers {
             Ok((address, listener)) => {
                 info!(%address, "serving transfers to other agents");
                 self.port.get_or_init(|| address.port());
-                tokio::spawn(end.run_until_cancelled_owned(self.clone().accept(listener)));
+                system::tasks::spawn(end.run_until_cancelled_owned(self.clone().accept(listener)));
             }
             Err(error) => warn!(%address, %error, "cannot listen for other agents, so the leader relays"),
         }
@@ -112,7 +112,7 @@ impl Peers {
         let reports = reports.map(move |()| Ok(number(unreported.swap(0, Ordering::Relaxed))));
         let port = self.port.get().copied().unwrap_or_default();
         let reports = prefixed(port.into(), reports).holding(ended.clone().drop_guard());
-        tokio::spawn(async move {
+        system::tasks::spawn(async move {
             ended.cancelled().await;
             self.grants().remove(&ticket);
         });
@@ -153,7 +153,7 @@ impl Peers {
             };
             let Some(slot) = handshakes.admit_if_free(client.ip()) else { continue };
             let peers = self.clone();
-            tokio::spawn(async move {
+            system::tasks::spawn(async move {
                 if let Err(error) = peers.serve(tcp, slot).await {
                     debug!(%client, %error, "a connection of another agent failed");
                 }

@@ -40,6 +40,7 @@ pub struct TaskCheckpoint {
     /// The task.
     pub task: TaskId,
     /// Its definition; `None` if the task was found running and no definition has arrived since.
+    #[serde(default, deserialize_with = "read_app")]
     pub app: Option<Arc<App>>,
     /// Allocated host ports.
     pub host_ports: Vec<u16>,
@@ -243,4 +244,12 @@ fn reconcile_task(
         None if task.started_at.is_some() => task.vanished(cx),
         None => task.clean_up(cx),
     }
+}
+
+fn read_app<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Arc<App>>, D::Error> {
+    Option::deserialize(deserializer)?
+        .as_ref()
+        .map(App::from_value)
+        .transpose()
+        .map_err(serde::de::Error::custom)
 }

@@ -71,7 +71,7 @@ impl Follower {
             gapless_until: 0,
             results,
         };
-        Self { source, wanted, done, _copying: AbortOnDropHandle::new(tokio::spawn(copier.run())) }
+        Self { source, wanted, done, _copying: AbortOnDropHandle::new(system::tasks::spawn(copier.run())) }
     }
 
     pub fn enter(&self, stage: Stage) {

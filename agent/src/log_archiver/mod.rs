@@ -55,8 +55,8 @@ impl LogArchiver {
         let archive = Arc::new(SharedArchive::new(options, host, recovered));
         let (shipping, settings) = watch::channel(None);
         let loops = [
-            tokio::spawn(archive.clone().trim_periodically()),
-            tokio::spawn(shipper::run(archive.clone(), settings)),
+            system::tasks::spawn(archive.clone().trim_periodically()),
+            system::tasks::spawn(shipper::run(archive.clone(), settings)),
         ];
         let searches = Semaphore::new(SEARCHES_MAX).into();
         Self {
@@ -121,7 +121,7 @@ impl LogArchiver {
     pub(crate) fn forget(&self, task: &TaskId) {
         if let Some((task, _)) = self.followers().remove_entry(task) {
             let archive = self.archive.clone();
-            tokio::spawn(async move { archive.in_memory(|archive| archive.forget(&task)).await });
+            system::tasks::spawn(async move { archive.in_memory(|archive| archive.forget(&task)).await });
         }
     }
 

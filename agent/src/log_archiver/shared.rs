@@ -57,7 +57,7 @@ impl SharedArchive {
         let open = move || {
             Archive::open(&shared.options.data_dir.join("logs"), |task| shared.recovered.contains(task))
         };
-        let working = tokio::task::spawn_blocking(move || match &mut *archive {
+        let working = system::tasks::spawn_blocking(move || match &mut *archive {
             Some(archive) => work(archive),
             closed => work(closed.insert(open()?)),
         });

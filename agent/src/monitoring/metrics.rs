@@ -52,7 +52,7 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let listener = TcpListener::bind(address).await?;
     info!(%address, "showing metrics");
-    tokio::spawn(async move { shutdown.run_until_cancelled(accept(listener, dns)).await });
+    system::tasks::spawn(async move { shutdown.run_until_cancelled(accept(listener, dns)).await });
     Ok(())
 }
 
@@ -70,7 +70,7 @@ async fn accept(listener: TcpListener, dns: Arc<DnsMetrics>) {
         let activity = Arc::<Activity>::default();
         let Some(slot) = limiter.admit(client.ip(), &activity) else { continue };
         let dns = dns.clone();
-        tokio::spawn(async move {
+        system::tasks::spawn(async move {
             let _slot = slot;
             tokio::select! {
                 () = answer(stream, dns) => {}

@@ -168,10 +168,12 @@ impl NetworkHandle {
             watch::channel(NetworkInput { docker, engine_bridge: bridge, ..NetworkInput::default() });
         let (names, problem) = (supervisor.names.clone(), supervisor.problem.subscribe());
         let (found, unreached) = watch::channel(None);
-        let watching =
-            AbortOnDropHandle::new(tokio::spawn(tunnel_watch::run(supervisor.working.subscribe(), found)));
-        let pinging = tokio::spawn(silence::run(supervisor.working.subscribe(), input.clone()));
-        let running = AbortOnDropHandle::new(tokio::spawn(supervisor.run(inputs)));
+        let watching = AbortOnDropHandle::new(system::tasks::spawn(tunnel_watch::run(
+            supervisor.working.subscribe(),
+            found,
+        )));
+        let pinging = system::tasks::spawn(silence::run(supervisor.working.subscribe(), input.clone()));
+        let running = AbortOnDropHandle::new(system::tasks::spawn(supervisor.run(inputs)));
         Some(Self {
             input,
             replica: Replica::default(),

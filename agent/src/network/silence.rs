@@ -73,7 +73,9 @@ pub(super) async fn run(network: watch::Receiver<WorkingNetwork>, input: watch::
                 .add(on_own_thread(move || Interrupted::read(&table, &fallen)).await.unwrap_or_default());
         }
         if let Some(stale) = interrupted.take_stale(&rows, &silent) {
-            tokio::spawn(resets::reset_chosen(before.docker, move || Ok(move |ends| stale.contains(&ends))));
+            system::tasks::spawn(resets::reset_chosen(before.docker, move || {
+                Ok(move |ends| stale.contains(&ends))
+            }));
         }
     }
 }

@@ -11,8 +11,8 @@ use feed::NetworkRows;
 use spec::wire::AgentMessage;
 use spec::wire::network::{Ipv4Net, NetworkReport, NetworkSettings, NetworkTable, machine_address};
 use system::files;
+use system::tasks::spawn_blocking;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
 use wireguard::TunnelBackend;
@@ -138,7 +138,7 @@ impl NetworkSupervisor {
                     && now.gives_up_more_than(&before)
                     && matches!(self.duty, NetworkDuty::Kernel(_) | NetworkDuty::Shared)
                 {
-                    tokio::spawn(resets::run(before, now, input.docker.clone()));
+                    system::tasks::spawn(resets::run(before, now, input.docker.clone()));
                 }
                 // Only now, so that a container which learns an address can use it.
                 self.names.update(&earlier, &rows);

@@ -281,7 +281,7 @@ where
         .await
         .map_err(|error| error.to_string())?;
     // The connection runs in a task of its own and ends with the request.
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let _connection = AbortOnDropHandle::new(system::tasks::spawn(connection));
     let informational = Arc::new(Mutex::new(None));
     let answer = sender.send_request(request(probe, host, informational.clone())?).await;
     let informational = *informational.lock().unwrap_or_else(PoisonError::into_inner);

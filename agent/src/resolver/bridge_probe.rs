@@ -50,7 +50,7 @@ impl BridgeProbe {
                 sleep(if is_reached == Some(true) { REACHED_PAUSE } else { PAUSE }).await;
             }
         };
-        Self { problem, _probing: AbortOnDropHandle::new(tokio::spawn(probing)) }
+        Self { problem, _probing: AbortOnDropHandle::new(system::tasks::spawn(probing)) }
     }
 
     /// Why containers get no answers, and what to do about it.

@@ -116,7 +116,7 @@ pub async fn start(
         move || dns::ClusterServers { own: own.borrow().clone(), masters: known_masters.borrow().clone() };
     let answers_file = standby.as_ref().map(StandbyProcess::answers_file);
     let last_answers = answers_file.as_deref().map(LastAnswers::read).unwrap_or_default();
-    let writing = answers_file.map(|file| tokio::spawn(last_answers.clone().keep_in(file)));
+    let writing = answers_file.map(|file| system::tasks::spawn(last_answers.clone().keep_in(file)));
     let mut resolver = TaskResolver {
         addresses: Resolvers::default(),
         problem: listening.as_ref().err().cloned().flatten(),
@@ -179,7 +179,7 @@ impl TaskResolver {
         let (masters, last_answers) = (self.masters.subscribe(), self.last_answers.clone());
         let (cluster, upstream) = (self.cluster.subscribe(), self.upstream.clone());
         let serving = serve(listener, masters, last_answers, cluster, upstream, self.shutdown.clone());
-        self.serving.push(AbortOnDropHandle::new(tokio::spawn(serving)));
+        self.serving.push(AbortOnDropHandle::new(system::tasks::spawn(serving)));
     }
 
     /// Adds the address on Docker's bridge, after Docker has become available later than the agent.
@@ -309,7 +309,7 @@ impl TaskResolver {
                     sleep(BRIDGE_PAUSE).await;
                     bind_shared(ip, &cluster).await
                 };
-                self.bridge_attempt = Some(AbortOnDropHandle::new(tokio::spawn(attempt)));
+                self.bridge_attempt = Some(AbortOnDropHandle::new(system::tasks::spawn(attempt)));
             }
             Some(attempt) if !attempt.is_finished() => self.bridge_attempt = Some(attempt),
             Some(attempt) => {
@@ -407,7 +407,7 @@ async fn bind_shared(ip: IpAddr, cluster: &ServedCluster) -> io::Result<Resolver
             match cluster_at(address, &cluster.domain).await {
                 Ok(Some(id)) if id == cluster.id => {
                     // It reads what all processes of the machine have open.
-                    let joining = tokio::task::spawn_blocking(move || shared_sockets::join(address, None));
+                    let joining = system::tasks::spawn_blocking(move || shared_sockets::join(address, None));
                     joining.await.map_err(io::Error::other)?
                 }
                 _ => Err(taken),

@@ -12,7 +12,7 @@ use std::path::{Component, Path, PathBuf};
 use base::ids::TaskId;
 use fs_tree::handle::link_target;
 use system::disk_space::DiskSpace;
-use tokio::task::spawn_blocking;
+use system::tasks::spawn_blocking;
 use transfer::{TransferBody, TransferError, TransferResult};
 
 use super::{ConfinedDir, SANDBOX, Sandboxes, unpack_copy};

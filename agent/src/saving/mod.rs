@@ -134,7 +134,7 @@ impl TaskSaver {
     ) -> io::Result<T> {
         let disk = self.disk.clone();
         let task = self.task.clone();
-        tokio::task::spawn_blocking(move || work(&disk.sandboxes().path(&task))).await?
+        system::tasks::spawn_blocking(move || work(&disk.sandboxes().path(&task))).await?
     }
 
     async fn list(&self, paths: &[String]) -> io::Result<FileListing> {

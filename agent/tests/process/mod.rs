@@ -602,6 +602,33 @@ async fn a_dropped_launch_is_cleaned_up_by_remove() {
 }
 
 #[tokio::test]
+async fn tasks_outlive_the_starter_of_their_shims_which_is_replaced() {
+    let fixture = Fixture::new();
+    let first = fixture.shell("first", "sleep 600").await;
+    let shim = fixture.started(&first).shim.pid;
+    let read =
+        |pid: i32, file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    assert!(read(shim, "cmdline").contains(fixture.task_dir(&first).to_str().unwrap()));
+    let parent = || {
+        read(shim, "status").lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok()).unwrap()
+    };
+    let starter = parent();
+    assert!(read(starter, "cmdline").contains("\0starter "));
+    rustix::process::kill_process(
+        rustix::process::Pid::from_raw(starter).unwrap(),
+        rustix::process::Signal::KILL,
+    )
+    .unwrap();
+    eventually("its end", async || (parent() != starter).then_some(())).await;
+    let second = fixture.shell("second", "exit 7").await;
+    assert_eq!(fixture.process.wait(&second).await.unwrap().code, Some(7));
+    assert_eq!(
+        fixture.process.list().await.unwrap().iter().filter(|task| task.status == RunStatus::Running).count(),
+        1
+    );
+}
+
+#[tokio::test]
 async fn the_shim_is_small_and_holds_nothing() {
     let fixture = Fixture::new();
     let task = fixture.shell("small", "sleep 600").await;

@@ -402,4 +402,7 @@ pub struct HollowArgs {
     /// Number of racks that the simulated agents are spread over, as the attribute `rack`.
     #[arg(long = "hollow-racks", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub racks: Option<u32>,
+    /// Have the simulated agents join the cluster network and accept transfers, and the first N also take the routing table.
+    #[arg(long = "hollow-ingresses", value_name = "N", requires = "count")]
+    pub ingresses: Option<u32>,
 }

@@ -79,7 +79,7 @@ fn addresses(settings: &str) -> Option<(IpAddr, Option<SocketAddr>)> {
 fn ask<T: DeserializeOwned>(ssh: &SshAddress, words: &[&str]) -> anyhow::Result<T> {
     let output =
         ssh.run(&format!("clusterctl --master unix:{INSTALLED_SOCKET} --output json \"$@\""), words)?;
-    serde_json::from_str(&output).with_context(|| format!("{ssh} gave an unexpected answer"))
+    client::from_json(&output).with_context(|| format!("{ssh} gave an unexpected answer"))
 }
 
 /// Returns the login name, which the audit log then shows, with a suffix for each of the user's computers.

@@ -58,8 +58,8 @@ pub async fn run(args: AgentArgs) -> anyhow::Result<ExitCode> {
     let options = options(args, masters)?;
     let shutdown = CancellationToken::new();
     let running = match count {
-        Some(count) => tokio::spawn(agent::agent_loop::run_many(options, count, shutdown.clone())),
-        None => tokio::spawn(agent::agent_loop::run(options, shutdown.clone())),
+        Some(count) => system::tasks::spawn(agent::agent_loop::run_many(options, count, shutdown.clone())),
+        None => system::tasks::spawn(agent::agent_loop::run(options, shutdown.clone())),
     };
     tokio::pin!(running);
     let ended = tokio::select! {
@@ -145,6 +145,7 @@ fn options(args: AgentArgs, masters: Vec<SocketAddr>) -> anyhow::Result<AgentOpt
             exit_code: args.hollow.exit_code,
             seed: args.hollow.seed,
             racks: args.hollow.racks,
+            ingresses: args.hollow.ingresses,
         },
         gc_disk_headroom: args.sandboxes.gc_disk_headroom,
         log_retention: args.sandboxes.log_retention,

@@ -111,7 +111,7 @@ async fn remove_all(dir: &Path) -> anyhow::Result<()> {
         let removed = parent.remove_tree(tree.file_name().unwrap_or_default());
         removed.or_else(|error| remove_if_denied(None, &tree, error))
     };
-    tokio::task::spawn_blocking(remove).await?.with_context(|| format!("cannot remove {}", dir.display()))
+    system::tasks::spawn_blocking(remove).await?.with_context(|| format!("cannot remove {}", dir.display()))
 }
 
 fn is_master(path: &Path) -> bool {

@@ -87,7 +87,7 @@ const DISK_HANGS_AFTER: Duration = Duration::from_secs(2);
 pub async fn wait_for_disk(dir: &Path) {
     let (path, begun) = (dir.to_owned(), Instant::now());
     // The start itself reports every other error, such as a full disk, with what to do about it.
-    let mut answer = tokio::task::spawn_blocking(move || drop(files::check_disk_answers(&path)));
+    let mut answer = system::tasks::spawn_blocking(move || drop(files::check_disk_answers(&path)));
     if tokio::time::timeout(DISK_HANGS_AFTER, &mut answer).await.is_err() {
         let dir = dir.display();
         tracing::warn!(%dir, "the disk of the data directory hangs: the start waits until it answers");
@@ -106,7 +106,7 @@ const HIDDEN_MAX: Duration = Duration::from_secs(5);
 fn hide_usual_events() {
     let is_chosen = std::env::var_os("GANTRY_LOG").is_some();
     HIDES_USUAL_EVENTS.store(std::io::stderr().is_terminal() && !is_chosen, Ordering::Relaxed);
-    tokio::spawn(async {
+    system::tasks::spawn(async {
         tokio::time::sleep(HIDDEN_MAX).await;
         show_all_events();
     });

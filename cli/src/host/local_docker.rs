@@ -94,7 +94,7 @@ impl LocalImage {
     /// Reads the image. It is saved by its id, so the archive has no tag that a load would set on an agent.
     pub async fn save(&self) -> anyhow::Result<Scan> {
         let id = self.id().to_owned();
-        tokio::task::spawn_blocking(move || {
+        system::tasks::spawn_blocking(move || {
             let no_room = "cannot buffer the image in the temporary directory (TMPDIR)";
             let spool = tempfile::tempfile().context(no_room)?;
             let mut docker = std::process::Command::new("docker");

@@ -98,11 +98,11 @@ pub fn check_cluster(
     let probe = || {
         let mut obstacles = probe(&nodes)?;
         let network: Option<NetworkStatus> =
-            serde_json::from_str(&first.clusterctl(&["-o", "json", "network"])?).ok();
+            client::from_json(&first.clusterctl(&["-o", "json", "network"])?).ok();
         if network.is_some_and(|network| network.enabled) {
             let found = first.ssh.run(NETWORK_CHECK, &[])?;
             let api::NetworkCheck { problems, .. } =
-                serde_json::from_str(&found).context("cannot test the cluster network")?;
+                client::from_json(&found).context("cannot test the cluster network")?;
             // A machine that is down has problems of its own.
             let is_down = |problem: &String| {
                 view.agents.iter().any(|it| !is_connected(it) && names(problem, &it.hostname))
@@ -275,7 +275,7 @@ fn remote_command(ssh: &SshAddress, script: &str) -> String {
 
 /// Docker's rules pass the firewall on the machine of the task, and the other machines forward the port with an ordinary socket.
 fn note_published_ports(first: &Machine, machines: &[Machine]) -> anyhow::Result<()> {
-    let RouteList { routes, .. } = serde_json::from_str(&first.clusterctl(&["-o", "json", "routes"])?)?;
+    let RouteList { routes, .. } = client::from_json(&first.clusterctl(&["-o", "json", "routes"])?)?;
     let port = |url: &str| {
         let (protocol, at) =
             url.split_once("://").filter(|(protocol, _)| ["tcp", "udp"].contains(protocol))?;

@@ -385,7 +385,7 @@ impl Installation<'_> {
         if self.view.version_of(&member.machine.facts, service).is_none() {
             let created =
                 self.first.clusterctl(&["-o", "json", "token", "create", service.name(), "--ttl", "1h"])?;
-            let NewJoinToken { token, .. } = serde_json::from_str(&created)?;
+            let NewJoinToken { token, .. } = client::from_json(&created)?;
             let leader = self.first.view()?.masters.into_iter().find(|master| master.leader);
             let contact = leader.and_then(|leader| leader.rpc).context("the cluster has no leader")?;
             let key = if service == Service::Master { "join" } else { "masters" };

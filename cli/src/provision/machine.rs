@@ -53,17 +53,14 @@ impl Machine {
     }
 
     pub fn view(&self) -> anyhow::Result<ClusterView> {
-        let MasterList { masters, .. } = serde_json::from_str(&self.clusterctl(&["-o", "json", "masters"])?)?;
-        let agents: Vec<AgentDetails> = serde_json::from_str(&self.clusterctl(&["-o", "json", "agents"])?)?;
+        let MasterList { masters, .. } = client::from_json(&self.clusterctl(&["-o", "json", "masters"])?)?;
+        let agents: Vec<AgentDetails> = client::from_json(&self.clusterctl(&["-o", "json", "agents"])?)?;
         Ok(ClusterView { masters, agents })
     }
 
     pub fn wellbeing(&self) -> anyhow::Result<Wellbeing> {
-        let status = serde_json::from_str(&self.clusterctl(&["-o", "json", "status"])?)?;
-        Ok(Wellbeing {
-            status,
-            volumes: serde_json::from_str(&self.clusterctl(&["-o", "json", "volumes"])?)?,
-        })
+        let status = client::from_json(&self.clusterctl(&["-o", "json", "status"])?)?;
+        Ok(Wellbeing { status, volumes: client::from_json(&self.clusterctl(&["-o", "json", "volumes"])?)? })
     }
 }
 

@@ -38,7 +38,7 @@ pub fn run(client: &ClientArgs, args: &UninstallArgs) -> anyhow::Result<()> {
     }
     if let Some((master, view)) = rest.as_ref().filter(|_| !args.wipe) {
         let volumes: Vec<api::VolumeInfo> =
-            serde_json::from_str(&master.clusterctl(&["-o", "json", "volumes"])?)?;
+            client::from_json(&master.clusterctl(&["-o", "json", "volumes"])?)?;
         for agent in machines.iter().filter_map(|machine| view.agent_of(&machine.facts)) {
             ensure!(
                 volumes.iter().all(|volume| volume.agent_id != agent.id),

@@ -77,7 +77,7 @@ pub async fn maintenance_lines(master: &MasterClient) -> Vec<String> {
 
 /// Returns no routes unless the masters respond immediately and know routes.
 async fn routes_now(master: &MasterClient, id: &str) -> RouteList {
-    serde_json::from_str(&master.text_now(&routes_path(id)).await.unwrap_or_default()).unwrap_or_default()
+    client::from_json(&master.text_now(&routes_path(id)).await.unwrap_or_default()).unwrap_or_default()
 }
 
 fn maintenance_effect(id: &str) -> String {

@@ -12,12 +12,16 @@ use std::io::{self, PipeReader};
 use std::mem;
 use std::net::{IpAddr, UdpSocket};
 use std::os::fd::{AsRawFd, RawFd};
+use std::time::{Duration, Instant};
 
 use libc::{c_int, cmsghdr, in_pktinfo, in6_pktinfo, iovec, mmsghdr, pollfd, sockaddr_storage};
 use socket2::SockRef;
 
 /// Maximum number of datagrams of one system call.
 const BATCH: usize = 32;
+/// If this many datagrams have come within twice the pause, which takes 20,000 a second, the thread pauses for a fuller batch.
+const BUSY_BATCH: usize = 4;
+const GATHER_PAUSE: Duration = Duration::from_micros(100);
 
 /// Longest datagram that is received whole. Queries are much shorter, and of a longer one the rest is no
 /// valid message.
@@ -130,6 +134,8 @@ pub(crate) struct ReceivedDatagrams {
     peers: Vec<Peer>,
     /// The size of each datagram.
     sizes: Vec<usize>,
+    /// When the thread was last ready for datagrams.
+    ready_at: Instant,
 }
 
 impl ReceivedDatagrams {
@@ -138,6 +144,7 @@ impl ReceivedDatagrams {
             bytes: vec![0; BATCH * QUERY_BYTES_MAX],
             peers: vec![Peer::empty(); BATCH],
             sizes: Vec::with_capacity(BATCH),
+            ready_at: Instant::now(),
         }
     }
 
@@ -175,6 +182,14 @@ impl ReceivedDatagrams {
             peer.forget_interface();
         }
         Ok(())
+    }
+
+    /// Pauses under a high load, as a network card does with its interrupts: to wake for each query costs half as much as its answer.
+    pub(crate) fn let_gather(&mut self) {
+        if (BUSY_BATCH..BATCH).contains(&self.sizes.len()) && self.ready_at.elapsed() < 2 * GATHER_PAUSE {
+            std::thread::sleep(GATHER_PAUSE);
+        }
+        self.ready_at = Instant::now();
     }
 
     /// Whether further datagrams may wait, since the last call has received as many as it could.

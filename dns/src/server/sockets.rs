@@ -289,6 +289,9 @@ impl<H: Handler> UdpServer<H> {
                 }
             }
             thread.answer_batch(received.iter(), received.is_full());
+            if thread.deferred.is_empty() {
+                received.let_gather();
+            }
         }
     }
 

@@ -1,42 +1,37 @@
-//! Index of the addresses at which apps have tasks, for questions about the name of an address. It counts the
-//! tasks of each app at each address, with a digest in place of the app id, since there are very many.
+//! Index of the addresses at which apps have tasks, for questions about the name of an address. That needs only whether all tasks
+//! there are of one app, so an address has three sums instead of an entry for each app.
 
 use std::net::IpAddr;
 
 use imbl::OrdMap;
 
-/// The number of tasks for each address and digest of an app.
+/// For each address, the sums of the powers 0, 1 and 2 of its tasks' app digests.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct AddressIndex(OrdMap<(IpAddr, u32), u32>);
+pub(super) struct AddressIndex(OrdMap<IpAddr, (u32, u64, u128)>);
 
 impl AddressIndex {
     /// Adds a task of an app at each of its addresses.
     pub(super) fn put(&mut self, app: u32, addresses: &[IpAddr]) {
         for ip in addresses {
-            // Most apps have one task at an address, and one search is enough for the first.
-            if let Some(count) = self.0.insert((*ip, app), 1) {
-                self.0.insert((*ip, app), count + 1);
-            }
+            let sums = self.0.entry(*ip).or_default();
+            *sums = (sums.0 + 1, sums.1 + u64::from(app), sums.2 + u128::from(app).pow(2));
         }
     }
 
-    /// Removes a task of an app.
+    /// Removes a task that was added.
     pub(super) fn remove(&mut self, app: u32, addresses: &[IpAddr]) {
         for ip in addresses {
-            let key = (*ip, app);
-            let count = self.0.get(&key).copied().unwrap_or_default();
-            if count > 1 {
-                self.0.insert(key, count - 1);
-            } else {
-                self.0.remove(&key);
+            match self.0.get_mut(ip).filter(|sums| sums.0 > 1) {
+                Some(sums) => *sums = (sums.0 - 1, sums.1 - u64::from(app), sums.2 - u128::from(app).pow(2)),
+                None => drop(self.0.remove(ip)),
             }
         }
     }
 
-    /// Returns the digest of the app at an address, unless there are several.
+    /// Returns the digest of the app at an address, unless there are several. Numbers are all equal exactly if their variance is 0.
     pub(super) fn only_app_at(&self, ip: IpAddr) -> Option<u32> {
-        let mut apps = self.0.range((ip, 0)..=(ip, u32::MAX)).map(|((_, app), _)| *app);
-        apps.next().filter(|_| apps.next().is_none())
+        let (count, sum, squares) = *self.0.get(&ip)?;
+        (u128::from(count) * squares == u128::from(sum).pow(2)).then(|| (sum / u64::from(count)) as u32)
     }
 }
 

@@ -17,7 +17,8 @@ pub(super) struct TaskHashIndex {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct HashedTask {
-    hash: TaskHash,
+    /// A number is compared much faster than its bytes.
+    hash: u64,
     uuid: Uuid,
     incarnation: u32,
     app: u32,
@@ -26,7 +27,7 @@ struct HashedTask {
 impl HashedTask {
     fn of(hash: TaskHash, task: &TaskId) -> Self {
         let app = task.app().map_or(0, digest);
-        Self { hash, uuid: task.instance.uuid, incarnation: task.incarnation, app }
+        Self { hash: number(hash), uuid: task.instance.uuid, incarnation: task.incarnation, app }
     }
 }
 
@@ -69,6 +70,7 @@ impl TaskHashIndex {
     /// Returns the tasks that may have this hash. If two apps have the same digest, some of the returned
     /// tasks do not exist.
     pub(super) fn of(&self, hash: TaskHash) -> impl Iterator<Item = TaskId> + '_ {
+        let hash = number(hash);
         let least = HashedTask { hash, uuid: Uuid::nil(), incarnation: 0, app: 0 };
         let found = self.tasks.range(least..).take_while(move |hashed| hashed.hash == hash);
         found.flat_map(|hashed| {
@@ -80,6 +82,10 @@ impl TaskHashIndex {
             self.apps.get(&app).into_iter().flatten().map(id)
         })
     }
+}
+
+fn number(hash: TaskHash) -> u64 {
+    hash.into_iter().fold(0, |number, byte| number << 8 | u64::from(byte))
 }
 
 /// Returns the FNV-1a hash of an app id: cheap, and rarely the same for two apps.

@@ -20,7 +20,7 @@ use crate::limits::HEAD_TIMEOUT;
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> =
     LazyLock::new(|| roots(rustls_native_certs::load_native_certs().certs));
 
-/// Returns the cryptography of TLS. X25519 comes first, because P-384, which `ring` prefers, costs 2 ms a handshake.
+/// Returns the cryptography of TLS. Backends are offered X25519 first, which is cheapest. As a server, rustls chooses P-384.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but static programs can link it")]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];

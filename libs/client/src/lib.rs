@@ -18,3 +18,10 @@ pub use transport::address::MasterAddress;
 pub use transport::blocking;
 pub use transport::connection::{BodyStream, RequestError, RestConnection, RestRequest};
 pub use transport::problem::ConnectionProblem;
+
+/// Reads an answer by way of a `Value`, so that each type needs one small deserializer, wherever its JSON comes from.
+pub fn from_json<T: serde::de::DeserializeOwned>(
+    json: &(impl AsRef<[u8]> + ?Sized),
+) -> serde_json::Result<T> {
+    T::deserialize(&serde_json::from_slice::<serde_json::Value>(json.as_ref())?)
+}

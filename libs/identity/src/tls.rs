@@ -35,7 +35,7 @@ use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert, spki_for_anchor}
 use crate::{IdentityError, NodeRole};
 
 /// The cryptography of all connections. `ring` builds without cmake; what it lacks is a key exchange that quantum computers
-/// cannot break. X25519 comes first: P-384, which `ring` prefers, takes a master 2 ms of CPU time for each connection.
+/// cannot break. As a client it offers X25519 first, which is cheapest. A server of rustls chooses P-384 whatever the order.
 #[expect(deprecated, reason = "the warning is about this key exchange")]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     let kx_groups = vec![X25519, SECP256R1, SECP384R1];
@@ -168,7 +168,10 @@ pub fn anonymous_client_config(masters: TrustedMasters) -> Result<ClientConfig, 
 fn client_builder(
     masters: TrustedMasters,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, IdentityError> {
-    let config = ClientConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions();
+    // Masters choose P-384, so any other first offer costs a round trip.
+    let provider =
+        CryptoProvider { kx_groups: vec![SECP384R1, X25519], ..Arc::unwrap_or_clone(crypto_provider()) };
+    let config = ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions();
     Ok(config.map_err(tls_error)?.dangerous().with_custom_certificate_verifier(Arc::new(masters)))
 }
 

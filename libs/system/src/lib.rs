@@ -6,5 +6,6 @@ pub mod connection_limits;
 pub mod files;
 pub mod memory;
 pub mod open_files;
+pub mod tasks;
 
 pub use disk_space;

@@ -1,4 +1,4 @@
-//! A tunnel: a connection from an agent to the leader's port for agents, which carries one call and its answer.
+//! A tunnel: a connection from an agent to the leader's port for agents, which carries one call and its answer at a time.
 //!
 //! The agent sends [`MAGIC`] and a [`TunnelHello`]. Then one side [`call`]s and the other one [`serve`]s, in HTTP/1.1: the call
 //! is a header of the request, and an error is the JSON body of a response with status 500.
@@ -12,8 +12,9 @@ use base::ids::AgentId;
 use base::limits::SMALL_BODY_BYTES_MAX;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use futures_util::{StreamExt, stream};
-use hyper::body::Incoming;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
+use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -66,34 +67,90 @@ pub async fn call<C: Serialize + Sync>(
     body: TransferBody,
     end: impl Future<Output = ()> + Send + 'static,
 ) -> TransferResult {
-    let broken = |error: hyper::Error| interrupted(error.into());
-    let call = STANDARD.encode(serde_json::to_vec(call).map_err(io::Error::from)?);
-    let request = Request::post("/").header(CALL, call).body(body).map_err(io::Error::other)?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(connection)).await.map_err(broken)?;
-    let has_ended = Arc::new(AtomicBool::new(false));
-    let ends = has_ended.clone();
-    let driver = AbortOnDropHandle::new(tokio::spawn(async move {
-        let end = async {
-            end.await;
-            ends.store(true, Ordering::SeqCst);
-        };
-        tokio::select! {
-            biased;
-            _ = connection => {}
-            () = end => {}
-        }
-    }));
-    let response = sender.send_request(request).await.map_err(broken)?;
-    let is_success = response.status().is_success();
-    // A body whose connection is dropped may look complete.
-    let cut_off = stream::once(async move {
-        drop(driver);
-        has_ended.load(Ordering::SeqCst).then(|| Err(interrupted("the agent's session has ended".into())))
-    });
-    let parts = TransferBody::new(response.into_body()).into_stream();
-    let body = TransferBody::from_stream(parts.chain(cut_off.filter_map(std::future::ready)));
-    if is_success { Ok(body) } else { Err(body.into_json::<TransferError>(SMALL_BODY_BYTES_MAX).await?) }
+    let call = serde_json::to_vec(call).map_err(io::Error::from)?;
+    Tunnel::open(connection, end).await?.send(call, body, Box::new(drop)).await
+}
+
+/// The caller's end of a tunnel, which is closed when this is dropped.
+#[derive(Debug)]
+pub struct Tunnel {
+    sender: hyper::client::conn::http1::SendRequest<TransferBody>,
+    has_ended: Arc<AtomicBool>,
+    _driver: AbortOnDropHandle<()>,
+}
+
+impl Tunnel {
+    /// Takes a connection, which is also closed when `end` resolves.
+    pub async fn open(
+        connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        end: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<Self> {
+        Self::open_boxed(Box::new(connection), Box::pin(end)).await
+    }
+
+    fn open_boxed(
+        connection: Box<dyn Connection>,
+        end: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, io::Result<Self>> {
+        Box::pin(async move {
+            let (sender, connection) =
+                hyper::client::conn::http1::handshake(TokioIo::new(connection)).await.map_err(broken)?;
+            let has_ended = Arc::new(AtomicBool::new(false));
+            let ends = has_ended.clone();
+            let driver = tokio::spawn(async move {
+                let end = async {
+                    end.await;
+                    ends.store(true, Ordering::SeqCst);
+                };
+                tokio::select! {
+                    biased;
+                    _ = connection => {}
+                    () = end => {}
+                }
+            });
+            Ok(Self { sender, has_ended, _driver: AbortOnDropHandle::new(driver) })
+        })
+    }
+
+    /// Whether it can take a call now.
+    pub fn is_ready(&self) -> bool {
+        self.sender.is_ready()
+    }
+
+    /// Sends the JSON of a call, as [`call`] does. `keep` gets the tunnel once the answer has been read to its end, unless the call
+    /// had a body: the other side may not have read all of that.
+    pub async fn send(
+        mut self,
+        call: Vec<u8>,
+        body: TransferBody,
+        keep: Box<dyn FnOnce(Self) + Send>,
+    ) -> TransferResult {
+        let is_reusable = body.is_end_stream();
+        let request =
+            Request::post("/").header(CALL, STANDARD.encode(call)).body(body).map_err(io::Error::other)?;
+        let response = self.sender.send_request(request).await.map_err(broken)?;
+        let is_success = response.status().is_success();
+        // A body whose connection is dropped may look complete.
+        let cut_off = stream::once(async move {
+            let has_ended = self.has_ended.load(Ordering::SeqCst);
+            if is_reusable {
+                keep(self);
+            }
+            has_ended.then(|| Err(interrupted("the agent's session has ended".into())))
+        });
+        let parts = TransferBody::new(response.into_body()).into_stream();
+        let body = TransferBody::from_stream(parts.chain(cut_off.filter_map(std::future::ready)));
+        if is_success { Ok(body) } else { Err(body.into_json::<TransferError>(SMALL_BODY_BYTES_MAX).await?) }
+    }
+}
+
+/// Connections and answers are boxed, so that HTTP is compiled once.
+trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
+type Answerer = dyn Fn(&[u8], TransferBody) -> Option<BoxFuture<'static, TransferResult>> + Send;
+
+fn broken(error: hyper::Error) -> io::Error {
+    interrupted(error.into())
 }
 
 /// Answers the call on a connection. The future of `answer` is dropped if the caller disconnects.
@@ -106,16 +163,32 @@ where
     F: Future<Output = TransferResult> + Send + 'static,
 {
     let answer = Mutex::new(Some(answer));
+    serve_each(connection, move |call, body| Some(answer.lock().ok()?.take()?(call, body))).await
+}
+
+/// Like [`serve`], for one call after another. `answer` returns `None` for one that it cannot take.
+pub async fn serve_each<C, F>(
+    connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    answer: impl Fn(C, TransferBody) -> Option<F> + Send + 'static,
+) -> io::Result<()>
+where
+    C: DeserializeOwned + 'static,
+    F: Future<Output = TransferResult> + Send + 'static,
+{
+    let answer = move |json: &[u8], body| Some(answer(serde_json::from_slice(json).ok()?, body)?.boxed());
+    serve_boxed(Box::new(connection), Box::new(answer)).await.map_err(broken)
+}
+
+fn serve_boxed(
+    connection: Box<dyn Connection>,
+    answer: Box<Answerer>,
+) -> BoxFuture<'static, hyper::Result<()>> {
     let service = service_fn(move |request: Request<Incoming>| {
         let call = request.headers().get(CALL).and_then(|call| STANDARD.decode(call.as_bytes()).ok());
-        let call = call.and_then(|json| serde_json::from_slice::<C>(&json).ok());
-        let answer = answer.lock().ok().and_then(|mut answer| answer.take());
         let body = TransferBody::of_request(request.into_body());
-        respond(answer.zip(call).map(|(answer, call)| answer(call, body)))
+        respond(call.and_then(|json| answer(&json, body)))
     });
-    let served =
-        hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(connection), service);
-    served.await.map_err(|error| interrupted(error.into()))
+    hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(connection), service).boxed()
 }
 
 /// `None` stands for a call that is not known.
@@ -200,5 +273,28 @@ mod tests {
         assert_eq!(answer.next_part().await.unwrap().unwrap(), "begun");
         drop(session);
         assert_eq!(answer.into_bytes(100).await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+    }
+
+    #[tokio::test]
+    async fn a_tunnel_is_kept_only_after_the_whole_answer_to_a_call_without_a_body() {
+        for (last_body, is_read) in [(vec![1].into(), true), (TransferBody::default(), false)] {
+            let (near, far) = tokio::io::duplex(1024);
+            let serving =
+                tokio::spawn(serve_each(far, |call: u8, _| Some(async move { Ok(vec![call].into()) })));
+            let mut kept = Some(Tunnel::open(near, std::future::pending()).await.unwrap());
+            for (call, body) in (1..).zip([TransferBody::default(), TransferBody::default(), last_body]) {
+                let (mut tunnel, (keep, returned)) = (kept.unwrap(), tokio::sync::oneshot::channel());
+                tunnel.sender.ready().await.unwrap();
+                let answer =
+                    tunnel.send(vec![b'0' + call], body, Box::new(|it| drop(keep.send(it)))).await.unwrap();
+                match is_read || call < 3 {
+                    true => assert_eq!(answer.into_bytes(1).await.unwrap(), [call]),
+                    false => drop(answer),
+                }
+                kept = returned.await.ok();
+            }
+            assert!(kept.is_none());
+            let _closed = serving.await.unwrap();
+        }
     }
 }

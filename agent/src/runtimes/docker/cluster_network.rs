@@ -309,7 +309,7 @@ async fn use_agent_resolver(launch: &LaunchSpec, body: &mut ContainerCreateBody)
     let write =
         move || ConfinedDir::open(&sandbox)?.write_atomic(Path::new(RESOLVER_FILE), 0o644, text.as_bytes());
     let written =
-        tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        system::tasks::spawn_blocking(write).await.unwrap_or_else(|error| Err(io::Error::other(error)));
     written
         .map(drop)
         .map_err(|error| RuntimeError::of_io(&error, format!("writing resolv.conf failed: {error}")))

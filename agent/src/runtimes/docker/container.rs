@@ -19,8 +19,8 @@ use bollard::models::{
 };
 use bollard::query_parameters::{CreateContainerOptionsBuilder, RemoveContainerOptionsBuilder};
 use system::clock::now;
+use system::tasks::spawn_blocking;
 use tokio::sync::{OwnedMutexGuard, oneshot};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::attach::FirstReader;
@@ -153,7 +153,7 @@ pub(super) async fn start_container(
     let (api, name) = (api.clone(), container_name(task));
     let CreateRequests { body, filler } = requests;
     let (created, mut is_created) = oneshot::channel();
-    let step = tokio::spawn(async move {
+    let step = system::tasks::spawn(async move {
         let mut starting = pin!(async {
             if let Some(filler) = filler {
                 // Two tasks may have the same new volume.

@@ -14,7 +14,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Response};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
-use tokio::task::spawn_blocking;
+use system::tasks::spawn_blocking;
 use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
 
 use super::create::{SANDBOX, container_name};

@@ -6,8 +6,8 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use spec::wire::MachineConditions;
+use system::tasks::spawn_blocking;
 use tokio::net::UnixStream;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::{DockerRuntime, network};

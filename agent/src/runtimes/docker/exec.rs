@@ -80,7 +80,7 @@ pub(super) async fn attach(
         let (reader, writer) = tokio::io::split(connection.map_err(errors::container_error)?);
         let program = AttachedProgram::Main(container);
         if let Some(size) = request.terminal {
-            tokio::spawn(program.clone().resize(api.clone(), size));
+            system::tasks::spawn(program.clone().resize(api.clone(), size));
         }
         let guard = KillOnDrop { api: api.clone(), exec: None };
         let frame = (LogFile::Stdout, 0);
@@ -167,7 +167,7 @@ impl AttachedProgram {
 
 fn session(output: ContainerOutput, input: ContainerInput) -> ExecSession {
     let (sender, parts) = mpsc::unbounded_channel();
-    let reading = AbortOnDropHandle::new(tokio::spawn(output.forward(sender)));
+    let reading = AbortOnDropHandle::new(system::tasks::spawn(output.forward(sender)));
     let output = stream::unfold((parts, reading), |(mut parts, reading)| async move {
         Some((parts.recv().await?.0, (parts, reading)))
     });
@@ -234,7 +234,7 @@ impl ContainerOutput {
         let mut lookup = Some(self.program.clone().identify(self.guard.api.clone(), watch.writer.clone()));
         loop {
             if let Some(lookup) = lookup.take_if(|_| watch.is_large()) {
-                tokio::spawn(lookup);
+                system::tasks::spawn(lookup);
             }
             while WAITING_AFTER_EXIT_MAX - room.available_permits() >= WAITING_BYTES_MAX {
                 watch.note(0);
@@ -405,7 +405,7 @@ async fn kill_abandoned(api: &bollard::Docker, exec: &str) {
             Some(true) => {
                 let container = state.container_id.unwrap_or_default();
                 // This reads all processes of the machine.
-                tokio::task::spawn_blocking(move || kill(pid, &container)).await.unwrap_or(false)
+                system::tasks::spawn_blocking(move || kill(pid, &container)).await.unwrap_or(false)
             }
             _ => pid != 0,
         };

@@ -11,10 +11,10 @@ use tokio::net::{UnixListener, UnixStream};
 pub(super) fn serve(dir: &Path, answer: impl Fn(&str) -> (u16, String) + Send + Sync + 'static) -> PathBuf {
     let socket = dir.join("docker.sock");
     let (listener, answer) = (UnixListener::bind(&socket).unwrap(), Arc::new(answer));
-    tokio::spawn(async move {
+    system::tasks::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             let answer = answer.clone();
-            tokio::spawn(async move { respond(client, &*answer).await });
+            system::tasks::spawn(async move { respond(client, &*answer).await });
         }
     });
     socket

@@ -129,7 +129,7 @@ impl Images {
         dir: PathBuf,
         headroom: f64,
     ) -> Result<(), bollard::errors::Error> {
-        let space = tokio::task::spawn_blocking(move || DiskSpace::of(&dir)).await;
+        let space = system::tasks::spawn_blocking(move || DiskSpace::of(&dir)).await;
         // An Engine in a virtual machine has its directory there.
         let Ok(Ok(space)) = space else { return Ok(()) };
         match self.pulled.unused(clock::now(), space.pressure(headroom, false)) {
@@ -251,7 +251,7 @@ impl Images {
         let (api, config, pulled) = (self.api.clone(), self.config.clone(), self.pulled.clone());
         let (engine, last_download) = (self.engine.clone(), self.last_download.clone());
         let hash = login_hash(login.as_ref());
-        tokio::spawn(async move {
+        system::tasks::spawn(async move {
             let credentials = match login {
                 None => credentials::find(config.as_deref(), registry(&image)).await,
                 login => login,

@@ -409,7 +409,7 @@ impl DockerRuntime {
             Err(error) if errors::says_full(&error) => {
                 let dirs = self.storage_dirs.clone();
                 // A disk that hangs blocks a thread, and no event loop.
-                let measured = tokio::task::spawn_blocking(move || errors::with_space(error, &dirs)).await;
+                let measured = system::tasks::spawn_blocking(move || errors::with_space(error, &dirs)).await;
                 Err(measured.unwrap_or_else(|error| RuntimeError::Failed(error.to_string())))
             }
             result => result,

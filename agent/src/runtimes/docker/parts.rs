@@ -65,7 +65,7 @@ pub(super) async fn write_pause_program(sandbox: PathBuf) -> Result<(), RuntimeE
     let write =
         move || ConfinedDir::open(&sandbox)?.write_atomic(Path::new(PAUSE_FILE), 0o755, &program).map(drop);
     let written =
-        tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        system::tasks::spawn_blocking(write).await.unwrap_or_else(|error| Err(io::Error::other(error)));
     written.map_err(|error| RuntimeError::of_io(&error, format!("preparing the network failed: {error}")))
 }
 

@@ -64,7 +64,7 @@ impl DockerRuntime {
         let host = found.host_config.unwrap_or_default();
         let is_on_host = host.network_mode.as_deref() == Some(network::HOST);
         let known_links = found.config.and_then(|config| config.labels?.remove(LABEL)).unwrap_or_default();
-        let checking = tokio::task::spawn_blocking(move || check_mounts(&host, &known_links));
+        let checking = system::tasks::spawn_blocking(move || check_mounts(&host, &known_links));
         checking.await.map_err(|error| RuntimeError::Failed(error.to_string()))??;
         if let Some(network) =
             found.network_settings.and_then(|it| it.networks?.remove(CLUSTER_NETWORK)?.network_id)

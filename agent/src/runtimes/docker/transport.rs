@@ -115,7 +115,7 @@ impl ApiVersion {
     async fn open_connection(&self) -> Result<SendRequest<Full<Bytes>>, Error> {
         let stream = UnixStream::connect(&self.socket).await?;
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection.with_upgrades());
+        system::tasks::spawn(connection.with_upgrades());
         Ok(sender)
     }
 
@@ -128,7 +128,7 @@ impl ApiVersion {
     ) -> Result<Response<Incoming>, Error> {
         let stream = UnixStream::connect(&self.socket).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
+        system::tasks::spawn(connection);
         let request = Request::builder().method(method).uri(format!("{}{path}", self.prefix()));
         let request =
             request.header(header::HOST, "docker").header(header::CONTENT_TYPE, "application/x-tar");

@@ -2,10 +2,10 @@
 //! until the shim reports that the task is running.
 
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
-use std::process::Stdio;
-use std::sync::Once;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -20,9 +20,8 @@ use super::task_dir::{
 use super::{blocking, cgroup_name, failed};
 use crate::host::devices;
 use crate::host::user::{OwnAccount, UnixUser};
-use crate::options::ShimCommand;
 use crate::runtimes::cgroup::{Cgroup, CgroupLimits, task_processes_max};
-use crate::runtimes::shim::{self, ANSWER_BYTES_MAX, READY, READY_WITHOUT_ISOLATION};
+use crate::runtimes::shim::{self, ANSWER_BYTES_MAX, READY, READY_WITHOUT_ISOLATION, ShimStarter};
 use crate::sandbox::ConfinedDir;
 use crate::sandbox::task_files::mount_source;
 use crate::task::{LaunchSpec, RuntimeError};
@@ -205,7 +204,7 @@ fn volume_mount(volume: &Volume, sandbox: &Path) -> Result<BindMount, RuntimeErr
 pub(super) async fn execute(
     task_dir: TaskDir,
     plan: LaunchPlan,
-    shim: ShimCommand,
+    shim: Arc<ShimStarter>,
 ) -> Result<TaskDir, RuntimeError> {
     let task = plan.spec.task.clone();
     let prepared = task_dir.clone();
@@ -303,13 +302,14 @@ const START_MAX: Duration = Duration::from_secs(30);
 pub(crate) const PROCESS_NAME: &str = "gantry";
 
 /// Starts the shim for the task in a directory; returns when the task is running.
-pub(super) async fn start_shim(shim: &ShimCommand, directory: &Path) -> Result<(), RuntimeError> {
+pub(super) async fn start_shim(shim: &ShimStarter, directory: &Path) -> Result<(), RuntimeError> {
     let answer = tokio::time::timeout(START_MAX, run_shim(shim, directory)).await;
     let answer = match answer {
         Ok(answer) => answer.map_err(|error| {
             shim::refused(&shim::refusal(&error, &format!("starting the shim failed: {error}")))
         })?,
         Err(_) => {
+            shim.replace();
             let reason = format!("the task did not start within {} s", START_MAX.as_secs());
             return Err(RuntimeError::Failed(reason));
         }
@@ -339,7 +339,7 @@ fn warn_no_isolation() {
     });
 }
 
-async fn run_shim(shim: &ShimCommand, directory: &Path) -> std::io::Result<String> {
+async fn run_shim(shim: &ShimStarter, directory: &Path) -> std::io::Result<String> {
     let log = system::files::private_options()
         .write(true)
         .create(true)
@@ -347,22 +347,12 @@ async fn run_shim(shim: &ShimCommand, directory: &Path) -> std::io::Result<Strin
         .open(directory.join(SHIM_LOG_FILE))?;
     // The shim inherits the lock with its standard error, and `TaskDir::wait_for_start` waits for it.
     log.lock()?;
-    let mut child = tokio::process::Command::new(&shim.program)
-        .arg0(PROCESS_NAME)
-        .args(&shim.args)
-        .arg("--spec")
-        .arg(directory.join(SPEC_FILE))
-        .envs(shim.env.iter().map(|(name, value)| (name, value)))
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(log)
-        .spawn()?;
-    let mut answer = String::new();
-    if let Some(stdout) = child.stdout.take() {
-        stdout.take(ANSWER_BYTES_MAX as u64).read_to_string(&mut answer).await?;
-    }
-    // The shim forks, and the first of its two processes exits at once.
-    child.wait().await?;
+    let (reader, writer) = io::pipe()?;
+    shim.start(&directory.join(SPEC_FILE), [writer.as_fd(), log.as_fd()])?;
+    drop((writer, log));
+    let (reader, mut answer) =
+        (tokio::net::unix::pipe::Receiver::from_owned_fd(reader.into())?, String::new());
+    reader.take(ANSWER_BYTES_MAX as u64).read_to_string(&mut answer).await?;
     Ok(answer)
 }
 

@@ -77,7 +77,7 @@ fn unix_signal(signal: NoticeSignal) -> rustix::process::Signal {
 #[derive(Debug)]
 pub struct ProcessRuntime {
     directory: PathBuf,
-    shim: ShimCommand,
+    shim: Arc<super::shim::ShimStarter>,
     boot_id: String,
     /// Whether the agent is able to create control groups.
     has_cgroups: bool,
@@ -95,7 +95,7 @@ impl ProcessRuntime {
         system::files::make_dir(&directory, system::files::PRIVATE)?;
         Ok(Self {
             directory,
-            shim,
+            shim: Arc::new(super::shim::ShimStarter::new(shim)),
             boot_id: proc::boot_id()?,
             has_cgroups: can_create_cgroups(),
             warned_no_cgroups: AtomicBool::new(false),
@@ -211,7 +211,7 @@ fn can_create_cgroups() -> bool {
 async fn blocking<T: Send + 'static>(
     function: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    tokio::task::spawn_blocking(function).await.map_err(|error| RuntimeError::Failed(error.to_string()))?
+    system::tasks::spawn_blocking(function).await.map_err(|error| RuntimeError::Failed(error.to_string()))?
 }
 
 fn failed(what: &str, error: &io::Error) -> RuntimeError {
@@ -241,7 +241,7 @@ impl Runtime for ProcessRuntime {
         let shim = self.shim.clone();
         // This runs in a task of its own: if the caller drops the future, the launch is completed, and
         // `remove` waits for it.
-        let step = tokio::spawn(async move {
+        let step = system::tasks::spawn(async move {
             let _held_until_done = guard;
             launch::execute(task_dir, plan, shim).await
         });
@@ -323,7 +323,7 @@ impl Runtime for ProcessRuntime {
         let records: Vec<_> = killed.iter().map(|(task, count)| (self.task_dir(task), *count)).collect();
         let recording = self.recording.clone();
         // If the disk hangs, only one thread waits for it, and the measurement does not.
-        tokio::task::spawn_blocking(move || {
+        system::tasks::spawn_blocking(move || {
             let Ok(_one_at_a_time) = recording.try_lock() else { return };
             for (task_dir, count) in records {
                 if let Err(error) = task_dir.record_memory_kills(count) {

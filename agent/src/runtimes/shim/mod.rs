@@ -1,7 +1,7 @@
 //! The shim: the parent process of one process task. It starts the task, waits for it and records its exit
 //! status.
 //!
-//! It is a hidden subcommand of the program (`clusterctl shim --spec FILE`), with one process for each task.
+//! It is a hidden subcommand of the program (`clusterctl shim --spec FILE`), with one process for each task, which the `starter` forks.
 //! It outlives the agent, and it is the only process that must stay alive for the exit status to be known.
 //! Therefore it keeps few files open and makes no decisions. Beside its main thread, some copy the output of a task with a
 //! terminal or a spool, and one keeps the task's own files mounted. For an isolated task it has a second child, the socket
@@ -13,6 +13,7 @@ mod output;
 mod own_files;
 mod propagation;
 mod relay;
+mod starter;
 mod supervise;
 pub(crate) mod watchdog;
 
@@ -26,6 +27,7 @@ pub(crate) use confine::{can_mount, restore_signals};
 pub(crate) use isolation::{Isolation, spawn_in_task};
 pub(crate) use propagation::is_propagated;
 pub(crate) use relay::RelaySpec;
+pub(crate) use starter::ShimStarter;
 
 use crate::host::{machine, reserve_files};
 use crate::runtimes::process::task_dir::{self, ProcessSpec, SPEC_FILE};
@@ -74,6 +76,9 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
         }
         if path.ends_with(watchdog::RECORD_FILE) {
             return fork(|| watchdog::run(&path));
+        }
+        if path.as_os_str() == starter::argument().as_str() {
+            return fork(starter::run);
         }
         let (directory, spec) = read_spec(&path)?;
         fork(|| supervise::supervise(&directory, &spec))

@@ -46,7 +46,7 @@ pub(crate) struct RelaySpec {
 impl RelaySpec {
     /// Starts the relay; returns when it is attached.
     pub(crate) async fn start(self, shim: ShimCommand) -> Result<(), RuntimeError> {
-        let started = tokio::task::spawn_blocking(move || self.spawn(&shim)).await;
+        let started = system::tasks::spawn_blocking(move || self.spawn(&shim)).await;
         match started.map_err(io::Error::other).and_then(|answer| answer) {
             Ok(answer) if answer.trim() == READY => Ok(()),
             Ok(answer) if answer.is_empty() => Err(RuntimeError::Failed(FAILED.to_owned())),

@@ -101,7 +101,9 @@ pub(super) fn detach() {
             libc::signal(signal, libc::SIG_IGN);
         }
     }
-    leave_service();
+    // The children of the starter are there already.
+    static LEFT: std::sync::Once = std::sync::Once::new();
+    LEFT.call_once(leave_service);
 }
 
 /// Closes inherited files. The agent's own files are closed on exec, but files that the agent itself

@@ -30,7 +30,7 @@ pub(super) async fn open(path: &str, user: Option<UnixUser>) -> io::Result<Sourc
     let (sender, mut receiver) = mpsc::channel(PARTS_MAX);
     let (size_sender, size) = oneshot::channel();
     let path = path.to_owned();
-    let reading = tokio::spawn(run_as(user, move || {
+    let reading = system::tasks::spawn(run_as(user, move || {
         let _held_until_done = permit;
         read(&path, size_sender, &sender)
     }));

@@ -22,8 +22,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use rustix::fs::OFlags;
 use spec::wire::{LogFile, OpenLog};
+use system::tasks::spawn_blocking;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 
 use self::offsets::offsets_name;
 pub(crate) use self::offsets::positions;

@@ -72,7 +72,7 @@ impl Freezer {
         let no_snapshot = self.admit_start(volumes).await;
         let opened = opening.await;
         if !no_snapshot.is_empty() {
-            tokio::spawn(async move {
+            system::tasks::spawn(async move {
                 tokio::time::sleep(COMMAND_START_TIME).await;
                 drop(no_snapshot);
             });

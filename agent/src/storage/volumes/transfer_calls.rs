@@ -12,7 +12,7 @@ use blobs::{BlockReader, BlockRef, BlockSource, Scan, ScanMode, Tree, TreeEntryK
 use spec::task::volumes::VolumeKey;
 use system::disk_space::DiskSpace;
 use system::files;
-use tokio::task::spawn_blocking;
+use system::tasks::spawn_blocking;
 use transfer::{TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
 
 use super::archive;

@@ -281,7 +281,7 @@ fn ask_master<T: DeserializeOwned>(method: Method, path: &str) -> Option<T> {
     let request = RestRequest { method, ..RestRequest::get(path, "application/json") };
     let response =
         blocking::send(&MasterAddress::socket(Path::new(INSTALLED_SOCKET)), &request, START_TIMEOUT);
-    serde_json::from_slice(response.ok().filter(|response| response.status().is_success())?.body()).ok()
+    client::from_json(response.ok().filter(|response| response.status().is_success())?.body()).ok()
 }
 
 fn create_token() -> Option<JoinToken> {

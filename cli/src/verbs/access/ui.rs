@@ -103,7 +103,7 @@ impl Proxy<'_> {
         upstream.set(Some(connection));
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let master = upgrade::on(&mut response);
-            tokio::spawn(async move {
+            system::tasks::spawn(async move {
                 let (browser, master) = tokio::try_join!(browser, master).ok()?;
                 tokio::io::copy_bidirectional(&mut TokioIo::new(browser), &mut TokioIo::new(master))
                     .await

@@ -112,7 +112,7 @@ pub async fn status(master: &MasterClient, output: Output, app: Option<&str>) ->
     };
     // The rest is worth showing without it.
     let definition = master.text_now(&version_path(&status.app, &status.version.to_string())).await;
-    let definition = serde_json::from_str(&definition.unwrap_or_default()).unwrap_or_default();
+    let definition = client::from_json(&definition.unwrap_or_default()).unwrap_or_default();
     Ok(Listing::Lines(app_lines(&status, &definition, &log, now)))
 }
 

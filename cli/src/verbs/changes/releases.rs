@@ -43,8 +43,7 @@ fn releases_path(group: &str) -> String {
 
 /// Returns the releases and expiries of a group, as an addition to other output: none if the masters do not answer or know them.
 pub async fn known(master: &MasterClient, group: &str) -> ReleaseList {
-    serde_json::from_str(&master.text_now(&releases_path(group)).await.unwrap_or_default())
-        .unwrap_or_default()
+    client::from_json(&master.text_now(&releases_path(group)).await.unwrap_or_default()).unwrap_or_default()
 }
 
 /// Like [`known`], for a change that depends on the answer.

@@ -53,7 +53,7 @@ pub async fn run(master: &MasterClient, output: Output, args: BackupArgs) -> any
     let answer = master.stream("/v2/backup", "application/octet-stream").await?;
     let (parts, received) = mpsc::channel(BUFFERED_PARTS_MAX);
     let target = place.clone();
-    let saving = tokio::task::spawn_blocking(move || save(target.as_deref(), received));
+    let saving = system::tasks::spawn_blocking(move || save(target.as_deref(), received));
     // If writing fails, the receiver is dropped, which ends this call; `saving` returns the reason.
     forward_body(answer, parts).await;
     let saved = saving.await.context("the thread that writes the backup panicked")??;

@@ -49,7 +49,7 @@ pub async fn ended_well(master: &MasterClient, deployment: &str) -> Option<bool>
 
 /// Returns whether an event says that the deployment was completed (`true`) or cancelled (`false`).
 fn end_of(event: &str, deployment: &str) -> Option<bool> {
-    let event: StreamEvent<DeploymentRef> = serde_json::from_str(event).ok()?;
+    let event: StreamEvent<DeploymentRef> = client::from_json(event).ok()?;
     match &*event.event_type {
         _ if event.fields.id != deployment => None,
         "deployment_success" => Some(true),

@@ -344,7 +344,7 @@ async fn apps(master: &MasterClient) -> anyhow::Result<Vec<AppHealth>> {
 
 async fn remote(machine: &Machine, script: &'static str) -> anyhow::Result<String> {
     let ssh = parse_ssh(&machine.ssh)?;
-    tokio::task::spawn_blocking(move || ssh.run(script, &[])).await?
+    system::tasks::spawn_blocking(move || ssh.run(script, &[])).await?
 }
 
 /// Repeats a check until it succeeds, and now and then says why it does not.

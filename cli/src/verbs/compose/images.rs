@@ -395,7 +395,7 @@ async fn build_image(build: &ImageBuild, project: &Project) -> anyhow::Result<()
     let secrets = build.args.iter().filter_map(|arg| arg.strip_prefix("--secret=")?.rsplit_once(",env="));
     docker.envs(secrets.filter_map(|(_, name)| project.environment.get_key_value(name)));
     let dockerfile = build.dockerfile.clone().unwrap_or_default();
-    let built = tokio::task::spawn_blocking(move || {
+    let built = system::tasks::spawn_blocking(move || {
         let mut docker = docker.spawn()?;
         // If Docker does not read it, its status says why.
         let _ = docker.stdin.take().map(|mut input| input.write_all(dockerfile.as_bytes()));

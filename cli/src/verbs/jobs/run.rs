@@ -13,7 +13,7 @@ use client::{MasterClient, Method, StatusCode};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
 use serde_json::{Value, json};
-use tokio::task::spawn_blocking;
+use system::tasks::spawn_blocking;
 
 use super::command_job::job_of;
 use super::results::{report_saved, saves_files, unresumed_note, unsaved_options};

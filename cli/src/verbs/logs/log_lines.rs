@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use anstream::{AutoStream, ColorChoice};
 use anstyle::AnsiColor;
 use serde_json::json;
-use tokio::task::spawn_blocking;
+use system::tasks::spawn_blocking;
 
 use super::log_tasks::LogTask;
 use crate::args::{LogFile, Output};

@@ -141,7 +141,9 @@ impl Allocation {
             .mode(0o600)
             .open(job.directory.join(ALLOCATION_FILE))?;
         file.write_all(&serde_json::to_vec(&Self { nodes, own, secret: secret.to_owned() })?)?;
-        tokio::spawn(admitted(listener, secret).for_each(async |link| drop(tokio::spawn(serve(link)))));
+        system::tasks::spawn(
+            admitted(listener, secret).for_each(async |link| drop(system::tasks::spawn(serve(link)))),
+        );
         Ok((own == 0, select_all(links.into_iter().map(StreamExt::into_future)).map(drop).boxed()))
     }
 
@@ -154,7 +156,7 @@ impl Allocation {
                 .with_context(|| format!("cannot reach {name} at {address}"))?,
             None => {
                 let (near, far) = tokio::io::duplex(64 << 10);
-                tokio::spawn(serve(link(far)));
+                system::tasks::spawn(serve(link(far)));
                 link(near)
             }
         };
@@ -269,7 +271,7 @@ async fn serve(mut link: Link) -> anyhow::Result<()> {
     ));
     let ((parts, mut unread), (reader, mut read)) =
         (mpsc::unbounded_channel::<Vec<u8>>(), mpsc::unbounded_channel());
-    tokio::spawn(async move {
+    system::tasks::spawn(async move {
         while let Some(part) = unread.recv().await.filter(|part| !part.is_empty()) {
             let _may_be_closed = (input.write_all(&part).await, reader.send(()));
         }

@@ -15,9 +15,9 @@ use futures_util::{SinkExt, Stream, StreamExt};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use spec::wire::LogFile;
 use spec::wire::exec::{ExecMessage, ExecOptions, ExecResult, TerminalSize};
+use system::tasks::spawn_blocking;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 use tokio::time::{interval, timeout};
 use tokio_tungstenite::tungstenite::Message;
 

@@ -200,7 +200,7 @@ fn note_ignored(ignored: &IgnoredFiles) {
 
 async fn scan(path: &Path, mode: ScanMode<'static>) -> anyhow::Result<Arc<Scan>> {
     let root = path.to_owned();
-    let scan = tokio::task::spawn_blocking(move || blobs::scan(&root, mode)).await??;
+    let scan = system::tasks::spawn_blocking(move || blobs::scan(&root, mode)).await??;
     scan.tree.check_storable().with_context(|| path.display().to_string())?;
     for skipped in &scan.skipped {
         let skipped = path.join(skipped);

@@ -222,6 +222,7 @@ impl Owner {
 
 /// Apps come before runs. Each search for a task compares many ids, and most of those of one app share their text.
 impl Ord for Owner {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
             (Self::App(one), Self::App(other)) if Arc::ptr_eq(&one.0, &other.0) => Ordering::Equal,

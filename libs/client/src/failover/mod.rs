@@ -220,11 +220,11 @@ impl MasterClient {
     }
 
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ClientError> {
-        serde_json::from_slice(if body.is_empty() { b"null" } else { body }).map_err(|error| {
-            match error.is_data() {
-                true => ClientError::UnexpectedAnswer(error),
-                false => ClientError::NotJson(self.base_url()),
-            }
+        crate::from_json(if body.is_empty() { "null".as_bytes() } else { body }).map_err(|error| match error
+            .is_data()
+        {
+            true => ClientError::UnexpectedAnswer(error),
+            false => ClientError::NotJson(self.base_url()),
         })
     }
 
@@ -321,7 +321,7 @@ impl MasterClient {
         let ask = async {
             let target = current.target("/v2/masters?stale=true");
             let (answer, _) = self.request(&current, &RestRequest::get(&target, JSON), None).await.ok()?;
-            serde_json::from_slice::<api::MasterList>(&whole_body(answer).await.ok()?).ok()
+            crate::from_json::<api::MasterList>(&whole_body(answer).await.ok()?).ok()
         };
         let Ok(Some(masters)) = timeout(READ_TIMEOUT, ask).await else { return };
         let mut addresses = self.addresses.borrow_mut();
@@ -617,7 +617,7 @@ async fn error_response(
     };
     let body = body.unwrap_or_default();
     let locks = locking_deployments(&body);
-    let grants = serde_json::from_value::<api::ErrorBody>(body).unwrap_or_default().grants;
+    let grants = <api::ErrorBody as serde::Deserialize>::deserialize(&body).unwrap_or_default().grants;
     FailedRequest {
         failure,
         error: ClientError::Refused(ErrorResponse {

@@ -137,9 +137,17 @@ fn warning(parent: &str, key: &str, value: &Value) -> Option<&'static str> {
         ("labels", _) if key.starts_with(SERVICE_LABEL_PREFIX) && ServiceLabel::parse(text).is_none() => {
             "has no effect: a service address needs a name and a port, such as /db:5432. An IP address is not a name"
         }
+        // Every address has one of these, and most values are no text at all.
+        _ if !text.contains(['.', '/']) => label?.1,
         _ => {
             let rest = || text.split(SERVICE_DOMAIN);
-            label.or_else(|| ADDRESSES.iter().find(|(address, _)| rest().any(|it| it.contains(address))))?.1
+            label
+                .or_else(|| {
+                    ADDRESSES
+                        .iter()
+                        .find(|(address, _)| text.contains(address) && rest().any(|it| it.contains(address)))
+                })?
+                .1
         }
     })
 }

@@ -121,12 +121,27 @@ fn read<T: DeserializeOwned>(document: &Value) -> Result<T, Violations> {
 /// Log entries and snapshots have their JSON as bytes, so that documents can get new fields.
 macro_rules! serde_as_json {
     ($($document:ident),*) => {$(
+        // These are compiled once, and not in each crate that reads or writes a command.
+        impl $document {
+            fn to_bytes(&self) -> serde_json::Result<Vec<u8>> {
+                serde_json::to_vec(self)
+            }
+
+            fn from_value(document: &Value) -> serde_json::Result<Self> {
+                $document::deserialize(document)
+            }
+
+            fn from_bytes(bytes: &[u8]) -> serde_json::Result<Self> {
+                Self::from_value(&serde_json::from_slice(bytes)?)
+            }
+        }
+
         impl Serialize for $document {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 if serializer.is_human_readable() {
                     return $document::serialize(self, serializer);
                 }
-                let bytes = serde_json::to_vec(self).map_err(serde::ser::Error::custom)?;
+                let bytes = self.to_bytes().map_err(serde::ser::Error::custom)?;
                 serializer.serialize_bytes(&bytes)
             }
         }
@@ -134,10 +149,10 @@ macro_rules! serde_as_json {
         impl<'de> Deserialize<'de> for $document {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 if deserializer.is_human_readable() {
-                    return $document::deserialize(deserializer);
+                    return Self::from_value(&Value::deserialize(deserializer)?).map_err(serde::de::Error::custom);
                 }
                 let bytes = <&[u8] as Deserialize>::deserialize(deserializer)?;
-                serde_json::from_slice(bytes).map_err(serde::de::Error::custom)
+                Self::from_bytes(bytes).map_err(serde::de::Error::custom)
             }
         }
     )*};

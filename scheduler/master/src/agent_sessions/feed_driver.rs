@@ -6,23 +6,25 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use base::ids::AgentId;
+use system::tasks::spawn_blocking;
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::debug;
 
 use super::AgentServer;
+use super::connection::Connection;
 use super::session::SessionEnd;
 use crate::context::MasterContext;
 use crate::route_certificates;
-use crate::table_feed::{FeedInput, FeedRound, Subscriber, TableFeed};
+use crate::table_feed::{FeedInput, FeedRound, Subscriber, TableFeed, TableUpdates};
 
 /// Shortest time between two rounds. Entries and reports that come meanwhile are handled together.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// The pause is also this many times as long as the round, so that rounds take at most a fifth of a processor.
 const PAUSE_FACTOR: u32 = 4;
-/// And it leaves each session this time to send its update.
-const PAUSE_PER_SESSION: Duration = Duration::from_micros(50);
+/// A round updates as many sessions as have this time in its pause, and every ingress. The others follow in the next rounds, so a
+/// release, which waits for the ingresses, doesn't also wait for a thousand other agents.
+const PAUSE_PER_SESSION: Duration = Duration::from_micros(25);
 /// Longest time between two rounds, in which sessions that have ended are noticed.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The same while a session is busy with an earlier update.
@@ -54,40 +56,93 @@ pub(super) async fn run(server: &AgentServer) {
     server.shutdown.run_until_cancelled(feeding).await;
 }
 
+/// Copies of the sessions' parts in the feed, in order of their agents, so that a round locks only those that may have changed.
+#[derive(Default)]
+struct Sessions {
+    subscribers: Vec<(AgentId, Subscriber)>,
+    connections: Vec<Arc<Connection>>,
+    /// The position of the first one that the last round has left out.
+    next: usize,
+}
+
+impl Sessions {
+    fn refresh(&mut self, server: &AgentServer) {
+        let mut agents =
+            std::mem::take(&mut *server.feed_reports.reported.lock().unwrap_or_else(PoisonError::into_inner));
+        for ((agent, subscriber), connection) in self.subscribers.iter().zip(&self.connections) {
+            agents.extend(
+                (subscriber.has_message() || connection.closed.is_cancelled()).then(|| agent.clone()),
+            );
+        }
+        for agent in agents {
+            let copy = |connection: &Connection| connection.update(|session| session.subscriber().clone());
+            match (
+                self.subscribers.binary_search_by(|(other, _)| other.cmp(&agent)),
+                server.registry.session(&agent),
+            ) {
+                (Ok(at), Some(connection)) => {
+                    (self.subscribers[at].1, self.connections[at]) = (copy(&connection), connection)
+                }
+                (Ok(at), None) => drop((self.subscribers.remove(at), self.connections.remove(at))),
+                (Err(at), Some(connection)) => {
+                    self.subscribers.insert(at, (agent, copy(&connection)));
+                    self.connections.insert(at, connection);
+                }
+                (Err(_), None) => {}
+            }
+        }
+    }
+
+    /// Updates all ingresses, and so many others in turn. Returns whether any are left out.
+    fn send(&mut self, updates: Vec<TableUpdates>, mut others: u128) -> bool {
+        let mut due =
+            Vec::from_iter(updates.into_iter().enumerate().filter(|(_, updates)| !updates.is_empty()));
+        let is_ingress = |it: &Subscriber| it.ingress.as_ref().is_some_and(|report| !report.is_on_demand);
+        due.sort_by_cached_key(|(at, _)| (!is_ingress(&self.subscribers[*at].1), *at < self.next));
+        for (at, updates) in due {
+            let subscriber = &mut self.subscribers[at].1;
+            if others == 0 {
+                self.next = at;
+                return true;
+            }
+            others -= u128::from(!is_ingress(subscriber));
+            *subscriber = self.connections[at].update(|session| {
+                session.subscriber().send(updates);
+                session.subscriber().clone()
+            });
+        }
+        false
+    }
+}
+
 /// Runs until no subscriber has a session.
 async fn run_rounds(server: &AgentServer) {
     let AgentServer { cluster, registry, feed_reports, .. } = server;
     let mut feed = TableFeed::default();
-    let mut agents = BTreeSet::new();
+    let mut sessions = Sessions::default();
     loop {
         // Only the end of the wait matters, so entries that the round's state already has need not be read.
         let mut entries = cluster.subscribe();
         let begun = Instant::now();
-        agents.append(&mut feed_reports.reported.lock().unwrap_or_else(PoisonError::into_inner));
-        let sessions = agents.into_iter().filter_map(|agent| {
-            let connection = registry.session(&agent)?;
-            Some(((agent, connection.update(|session| session.subscriber().clone())), connection))
-        });
-        let (subscribers, connections): (Vec<_>, Vec<_>) = sessions.unzip();
-        agents = subscribers.iter().map(|(agent, _)| agent.clone()).collect();
-        if agents.is_empty() {
+        sessions.refresh(server);
+        if sessions.subscribers.is_empty() {
             return;
         }
-        let is_busy = subscribers.iter().any(|(_, subscriber)| subscriber.has_message());
+        let is_busy = sessions.subscribers.iter().any(|(_, subscriber)| subscriber.has_message());
         let context = cluster.clone();
-        let deriving = spawn_blocking(move || (next_round(&mut feed, &context, &subscribers), feed));
+        let deriving = spawn_blocking(move || {
+            (next_round(&mut feed, &context, &sessions.subscribers), (feed, sessions))
+        });
         let Ok((mut round, returned)) = deriving.await else {
             // The versions that the sessions have mean nothing to the next feed.
             return registry
                 .for_each(|connection| connection.update(|session| session.end(SessionEnd::ChangesMissed)));
         };
-        feed = returned;
+        (feed, sessions) = returned;
         // The control loop must know of a backend before an ingress does.
         publish(cluster, &mut round);
-        let pause = (begun.elapsed() * PAUSE_FACTOR).max(PAUSE_PER_SESSION * agents.len() as u32);
-        for (connection, updates) in connections.into_iter().zip(round.updates) {
-            connection.update(|session| session.subscriber().send(updates));
-        }
+        let pause = (begun.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        let is_behind = sessions.send(round.updates, pause.as_micros() / PAUSE_PER_SESSION.as_micros());
         if let Some(command) = round.command {
             // The table that follows from the command should not wait for a pause.
             match cluster.propose(command).await {
@@ -95,7 +150,10 @@ async fn run_rounds(server: &AgentServer) {
                 Err(error) => debug!(%error, "the cluster network was not updated"),
             }
         }
-        sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        sleep(pause).await;
+        if is_behind {
+            continue;
+        }
         tokio::select! {
             _ = entries.recv() => {}
             () = feed_reports.wake.notified() => {}

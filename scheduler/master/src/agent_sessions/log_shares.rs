@@ -29,12 +29,12 @@ impl LogShares {
         command: Command,
     ) -> Result<Outcome, CommandError> {
         let Some(key) = key else { return cluster.propose(command).await };
-        let bytes = postcard::experimental::serialized_size(&command).unwrap_or(KEY_BYTES_MAX);
+        let bytes = command.size().unwrap_or(KEY_BYTES_MAX);
         let room = self.share(key).acquire_many_owned(bytes.min(KEY_BYTES_MAX) as u32).await;
         let room = room.map_err(|_| CommandError::Closed)?;
         let cluster = cluster.clone();
         // A task of its own, since the command is in the log also if its agent has gone.
-        let proposed = tokio::spawn(async move {
+        let proposed = system::tasks::spawn(async move {
             let outcome = cluster.propose(command).await;
             drop(room);
             outcome

@@ -125,7 +125,7 @@ pub(super) fn open(connection: Arc<Connection>, request: TaskStreamRequest) {
     };
     connection.update(|session| session.send(message));
     let _ = answer.send(Ok(()));
-    tokio::spawn(async move {
+    system::tasks::spawn(async move {
         tokio::select! {
             () = forward_parts(stream, parts, reader, &connection) => {}
             () = forward_input(stream, input, &input_window, &connection) => {}

@@ -1,16 +1,47 @@
 //! Calls agents through tunnels.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base::ids::AgentId;
+use state::feasibility::speaks;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
-use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};
+use tokio::time::{Instant, timeout};
+use transfer::tunnel::Tunnel;
+use transfer::{AgentCall, TransferBody, TransferError, TransferResult};
 
 use crate::context::{MasterContext, StreamSource};
 
 /// Time for an agent to get the request for a tunnel, and to connect.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(20);
+/// A firewall may forget a connection that is idle for longer. It is enough for the usual interval of mirrors.
+const IDLE_MAX: Duration = Duration::from_secs(75);
+/// The version of the agent protocol from which a tunnel takes further calls.
+const REUSE_SINCE: u16 = 11;
+
+/// The last tunnel of each agent, for its next call: a handshake costs many times as much as a small call.
+#[derive(Debug, Default)]
+pub(super) struct IdleTunnels(Mutex<BTreeMap<AgentId, (Tunnel, Instant)>>);
+
+impl IdleTunnels {
+    fn take(&self, agent: &AgentId) -> Option<Tunnel> {
+        let (tunnel, _) = self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(agent)?;
+        Some(tunnel).filter(Tunnel::is_ready)
+    }
+
+    fn keep(self: Arc<Self>, agent: AgentId, tunnel: Tunnel) {
+        let until = Instant::now() + IDLE_MAX;
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(agent.clone(), (tunnel, until));
+        system::tasks::spawn(async move {
+            tokio::time::sleep_until(until).await;
+            let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if idle.get(&agent).is_some_and(|kept| kept.1 == until) {
+                idle.remove(&agent);
+            }
+        });
+    }
+}
 
 impl MasterContext {
     /// Like [`Self::call_agent`], with the agent's host name in errors.
@@ -37,6 +68,26 @@ impl MasterContext {
     /// Sends a call to an agent, and returns the body of its answer. Both fail when the agent's session ends. Only the leader
     /// has sessions.
     pub async fn call_agent(&self, agent: &AgentId, call: &AgentCall, body: TransferBody) -> TransferResult {
+        let idle = self.transfers.idle_tunnels.clone();
+        let tunnel = match idle.take(agent) {
+            Some(tunnel) => tunnel,
+            None => self.open_tunnel(agent).await?,
+        };
+        let known = self
+            .state()
+            .agents
+            .get(agent)
+            .filter(|it| speaks(&it.info.version, REUSE_SINCE))
+            .map(|it| it.id.clone());
+        let keep = move |tunnel| {
+            if let Some(agent) = known {
+                idle.keep(agent, tunnel)
+            }
+        };
+        tunnel.send(serde_json::to_vec(call).map_err(std::io::Error::from)?, body, Box::new(keep)).await
+    }
+
+    async fn open_tunnel(&self, agent: &AgentId) -> TransferResult<Tunnel> {
         let (sender, mut tunnel) = oneshot::channel();
         // The stream has no parts. It ends with the session, and the agent stops to answer when it is dropped.
         let mut stream = self.open_task_stream(agent.clone(), StreamSource::Tunnel(sender), None).await?;
@@ -52,6 +103,6 @@ impl MasterContext {
                 return Err(error.map_or_else(missing, TransferError::from));
             }
         };
-        tunnel::call(connection, call, body, async move { drop(stream.recv().await) }).await
+        Ok(Tunnel::open(connection, async move { drop(stream.recv().await) }).await?)
     }
 }

@@ -28,6 +28,7 @@ pub struct TransferActivity {
     pub relayed_bytes: Arc<AtomicU64>,
     relay_limit: BandwidthLimit,
     failed: Mutex<FailedDials>,
+    pub(super) idle_tunnels: Arc<super::agent_calls::IdleTunnels>,
 }
 
 impl TransferActivity {
@@ -37,6 +38,7 @@ impl TransferActivity {
             relayed_bytes: Arc::default(),
             relay_limit: BandwidthLimit::new(relay_limit),
             failed: Mutex::default(),
+            idle_tunnels: Arc::default(),
         }
     }
 

@@ -58,7 +58,7 @@ async fn run_term(cluster: &Arc<MasterContext>, term: u64) {
         let (now, seed) = (clock::now(), fastrand::u64(..));
         control.on_clock_jump(now, jumps.observe(Instant::now(), now));
         let context = cluster.clone();
-        let deciding = tokio::task::spawn_blocking(move || {
+        let deciding = system::tasks::spawn_blocking(move || {
             usage.pass(&context, &state, &mut control, now);
             let next = control.decide(&state, now, seed);
             (control, usage, next)

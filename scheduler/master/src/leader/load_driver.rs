@@ -54,7 +54,7 @@ async fn lead(cluster: &Arc<MasterContext>) {
     loop {
         tokio::time::sleep(pause).await;
         let context = cluster.clone();
-        let round = tokio::task::spawn_blocking(move || {
+        let round = system::tasks::spawn_blocking(move || {
             let begin = Instant::now();
             let decisions = memory.autoscale(&context);
             let pause = (begin.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);

@@ -67,7 +67,7 @@ async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
     let at = cluster.elapsed();
     let masters = cluster.masters().await.unwrap_or_default();
     let cluster = cluster.clone();
-    let finding = tokio::task::spawn_blocking(move || {
+    let finding = system::tasks::spawn_blocking(move || {
         let view = ClusterView {
             state: &cluster.state(),
             reports: &cluster.queue_reports.load(),

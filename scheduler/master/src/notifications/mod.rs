@@ -55,7 +55,9 @@ async fn follow_log(cluster: &Arc<MasterContext>) {
             workers.retain(|id, _| channels.values().any(|channel| channel.id == *id));
             for (name, channel) in &channels {
                 let work = || ChannelWorker::new(cluster.clone(), name.clone()).run(channel.id);
-                workers.entry(channel.id).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(work())));
+                workers
+                    .entry(channel.id)
+                    .or_insert_with(|| AbortOnDropHandle::new(system::tasks::spawn(work())));
             }
         }
         tokio::select! {

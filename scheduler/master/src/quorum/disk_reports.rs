@@ -42,7 +42,7 @@ async fn measure(cluster: &MasterContext, peers: &Peers, data_dir: &Path) {
     loop {
         let dir = data_dir.to_owned();
         // A disk that hangs must not hold up a thread of the runtime.
-        let own = tokio::task::spawn_blocking(move || DiskSpace::of(&dir)).await;
+        let own = system::tasks::spawn_blocking(move || DiskSpace::of(&dir)).await;
         let own = own.ok().and_then(Result::ok).map(|space| (peers.own_id(), space));
         let publish = |answers| {
             let (state, before) = (cluster.state(), cluster.disks.spaces());

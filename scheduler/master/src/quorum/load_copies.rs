@@ -113,5 +113,5 @@ async fn on_thread<T: Send + 'static>(
     work: impl FnOnce(&MasterContext) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let cluster = cluster.clone();
-    tokio::task::spawn_blocking(move || work(&cluster)).await?
+    system::tasks::spawn_blocking(move || work(&cluster)).await?
 }

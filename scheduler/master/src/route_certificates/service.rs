@@ -19,7 +19,7 @@ use super::stored::{self, commit};
 use super::{host_lookups, renewal_info};
 use crate::context::MasterContext;
 
-/// Longest time between two rounds, in which renewals and retries become due.
+/// Time between two rounds, in which renewals and retries become due. With many routes and no orders it is up to ten times as long.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest pause between two rounds.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -55,7 +55,7 @@ async fn run_term(cluster: &Arc<MasterContext>) {
         }
         let planning = {
             let (cluster, state) = (cluster.clone(), state.clone());
-            tokio::task::spawn_blocking(move || plan_round(&cluster, &state, clock::now()))
+            system::tasks::spawn_blocking(move || plan_round(&cluster, &state, clock::now()))
         };
         let CertificateRound { commands, mut due, error } = planning.await.unwrap_or_default();
         let pause = PAUSE_MIN.max(begun.elapsed() * PAUSE_FACTOR);
@@ -71,11 +71,27 @@ async fn run_term(cluster: &Arc<MasterContext>) {
             due.retain(|host| orders.by_host.contains_key(host) || uses_dns(host));
         }
         orders.follow(cluster, &state, &due);
+        let (seen, interval) = (
+            inputs(&state),
+            if due.is_empty() { (pause * 10).clamp(INTERVAL, INTERVAL * 10) } else { INTERVAL },
+        );
         drop(state);
         join_all(commands.into_iter().map(|command| commit(cluster, command))).await;
         sleep(pause).await;
-        let _either = timeout(INTERVAL, entries.recv()).await;
+        let changed = async {
+            while inputs(&cluster.state()) == seen {
+                let _any = entries.recv().await;
+                entries = entries.resubscribe();
+                sleep(PAUSE_MIN).await;
+            }
+        };
+        let _either = timeout(interval, changed).await;
     }
+}
+
+/// Returns the parts of the state whose changes are answered at once. Comparing them costs as much as has changed.
+fn inputs(state: &State) -> impl PartialEq + use<> {
+    (state.routing.clone(), state.certificates.clone(), state.access.secrets.clone(), state.apps.len())
 }
 
 /// What is to be done now.
@@ -163,7 +179,8 @@ impl RunningOrders {
                     host.clone(),
                     self.dns_turn.clone(),
                 );
-                self.by_host.insert(host.clone(), AbortOnDropHandle::new(tokio::spawn(task.run(pending))));
+                self.by_host
+                    .insert(host.clone(), AbortOnDropHandle::new(system::tasks::spawn(task.run(pending))));
             }
         }
     }

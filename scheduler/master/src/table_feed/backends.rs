@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use feed::RouteRow;
+use feed::{RouteRow, Table};
+use imbl::ordset::DiffItem;
 use mutants::Mutant;
 use routes::IngressReport;
 
@@ -14,6 +15,9 @@ use super::publisher::Publisher;
 pub(super) struct RouteVersions {
     pub(super) publisher: Publisher<RouteRow>,
     pub(super) listed: Arc<BTreeSet<SocketAddr>>,
+    /// The last version, and how many of its rows have each backend.
+    counted: Table<RouteRow>,
+    rows: BTreeMap<SocketAddr, i32>,
     /// The backends of earlier versions that some ingress may still have, each with the first version without it.
     removed: BTreeMap<SocketAddr, u64>,
     /// For each version that some ingress may have, the last log index at which it was current.
@@ -25,9 +29,26 @@ impl RouteVersions {
     pub(super) fn publish(&mut self, index: u64) {
         if self.publisher.publish() {
             let Publisher { table, version, .. } = &self.publisher;
-            let listed: BTreeSet<_> = table.0.iter().filter_map(|row| row.backend()).collect();
-            self.removed.extend(self.listed.difference(&listed).map(|backend| (*backend, *version)));
-            self.listed = Arc::new(listed);
+            let mut touched = Vec::new();
+            for change in self.counted.0.diff(&table.0) {
+                let (row, more) = match change {
+                    DiffItem::Add(row) => (row, 1),
+                    DiffItem::Remove(row) => (row, -1),
+                };
+                let Some(backend) = row.backend() else { continue };
+                *self.rows.entry(backend).or_default() += more;
+                touched.push(backend);
+            }
+            for backend in touched {
+                let listed = Arc::make_mut(&mut self.listed);
+                if self.rows.get(&backend) > Some(&0) {
+                    listed.insert(backend);
+                } else if listed.remove(&backend) {
+                    self.rows.remove(&backend);
+                    self.removed.insert(backend, *version);
+                }
+            }
+            self.counted = table.clone();
         }
         self.indexes.insert(self.publisher.version, index);
     }

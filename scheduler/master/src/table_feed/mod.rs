@@ -13,13 +13,13 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::ids::{AgentId, Owner};
+use base::ids::{AgentId, AppId, Owner};
 use feed::{CLUSTER_SOURCE, NetworkRow};
 use planner::control::IngressBackends;
 use routes::{IngressReport, RoutingTable};
 use spec::wire::MasterMessage;
 use spec::wire::network::{DEFAULT_POOLS, DEFAULT_TUNNEL_PORT, NetworkReport, NetworkSettings, NetworkTable};
-use state::{Command, KillReason, NetworkCommand, RoutingScope, State};
+use state::{Command, KillReason, NetworkCommand, RoutingScope, State, TableChanges};
 
 use backends::RouteVersions;
 use publisher::{Delivery, Publisher};
@@ -44,6 +44,12 @@ pub struct Subscriber {
 pub struct TableUpdates {
     routes: Option<Delivery>,
     network: Option<Delivery>,
+}
+
+impl TableUpdates {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.routes.is_none() && self.network.is_none()
+    }
 }
 
 impl Subscriber {
@@ -108,6 +114,10 @@ pub struct TableFeed {
     network_reports: Arc<NetworkReports>,
     /// Whether the last round had a command, which may have failed.
     had_command: bool,
+    /// Whether a machine is absent, whose rows then depend on its tasks.
+    has_lost_machine: bool,
+    /// The apps that use the network namespace of another.
+    guests: BTreeSet<AppId>,
     network: Publisher<NetworkRow>,
     routes: RouteVersions,
     /// For agents without an ingress of their own: only the published ports, and so no keys.
@@ -118,18 +128,22 @@ impl TableFeed {
     /// Brings the tables up to date.
     pub fn round(&mut self, input: &FeedInput<'_>) -> FeedRound {
         let mut round = FeedRound::default();
-        let mut reports = NetworkReports::new();
         let publishes = input.state.publishes_ports();
         for (agent, subscriber) in input.subscribers {
-            reports.extend(subscriber.network.clone().map(|report| (agent.clone(), report)));
-            let ingress = subscriber.ingress.clone().filter(|report| publishes || !report.is_idle());
-            round.ingresses.extend(ingress.map(|report| (agent.clone(), report)));
+            let ingress = subscriber.ingress.as_ref().filter(|report| publishes || !report.is_idle());
+            round.ingresses.extend(ingress.map(|report| (agent.clone(), report.clone())));
         }
-        let is_due = reports != *self.network_reports || self.had_command || self.had_key != input.has_key;
+        let reports = input.subscribers.iter().filter_map(|(agent, it)| Some((agent, it.network.as_ref()?)));
+        let mut is_due = self.had_command || self.had_key != input.has_key;
+        if reports.clone().ne(self.network_reports.iter()) {
+            let reports =
+                Arc::new(NetworkReports::from_iter(reports.map(|(agent, it)| (agent.clone(), it.clone()))));
+            is_due |= reports != self.network_reports;
+            self.network_reports = reports;
+        }
         if is_due || self.state.index != input.state.index {
-            self.network_reports = Arc::new(reports);
-            let assigns = self.derive(input) || is_due;
-            round.command = next_command(input, &self.network_reports, assigns);
+            let changes = self.derive(input, is_due);
+            round.command = self.next_command(input, &changes);
             self.had_command = round.command.is_some();
         }
         round.network_reports = self.network_reports.clone();
@@ -144,10 +158,12 @@ impl TableFeed {
         round
     }
 
-    /// Returns whether subnets or addresses may have to be assigned.
-    fn derive(&mut self, input: &FeedInput<'_>) -> bool {
+    /// `is_due`: something outside of the state has changed.
+    fn derive(&mut self, input: &FeedInput<'_>, is_due: bool) -> TableChanges {
         let state = &input.state;
         let mut changes = state.table_changes(&self.state, input.scope);
+        changes.concerns_addresses |= is_due;
+        changes.concerns_machines |= is_due;
         if self.had_key != input.has_key || self.state.trust.authority != state.trust.authority {
             changes.owners.extend(state.routes(input.scope).map(|route| Owner::App(route.app)));
         }
@@ -155,6 +171,10 @@ impl TableFeed {
             let source = owner.to_string();
             self.network.set(&source, state.network_table_of(owner));
             let Owner::App(app) = owner else { continue };
+            match state.app(app).and_then(|entry| entry.app.namespace_owner()) {
+                Some(_) => self.guests.insert(app.clone()),
+                None => self.guests.remove(app),
+            };
             let is_trusted = |host: &str| state.certificates.is_trusted(host);
             let mut table = state.routing_table_of(state.routes_of(app, input.scope), &is_trusted);
             (input.certify)(&mut table);
@@ -168,8 +188,11 @@ impl TableFeed {
         }
         (input.certify)(&mut own);
         self.routes.publisher.set(CLUSTER_SOURCE, own);
-        let machines = state.network_machines().map(|table| with_unready(table, &self.network_reports));
-        self.network.set(CLUSTER_SOURCE, machines);
+        if changes.concerns_machines || self.has_lost_machine && !changes.owners.is_empty() {
+            let machines = state.network_machines().map(|table| with_unready(table, &self.network_reports));
+            self.has_lost_machine = machines.as_ref().is_some_and(|table| !table.lost.is_empty());
+            self.network.set(CLUSTER_SOURCE, machines);
+        }
         if self.state.ingress_pages != state.ingress_pages {
             self.routes.publisher.set("pages", state.page_table());
         }
@@ -178,7 +201,35 @@ impl TableFeed {
         self.ports.publish(state.index);
         self.state = state.clone();
         self.had_key = input.has_key;
-        changes.concerns_addresses
+        changes
+    }
+
+    fn next_command(&self, input: &FeedInput<'_>, changes: &TableChanges) -> Option<Command> {
+        let (state, reports) = (&input.state, &self.network_reports);
+        if reports.is_empty() {
+            return None;
+        }
+        if state.network.is_none() {
+            let mut all =
+                DEFAULT_POOLS.into_iter().map(|pool| NetworkSettings { pool, port: DEFAULT_TUNNEL_PORT });
+            let is_free = |pool: &NetworkSettings| {
+                reports.values().all(|report| pool.overlap(&report.routes).is_none())
+            };
+            let is_needed = input.is_network_on_demand
+                && (changes.owners.iter().any(|owner| state.is_network_needed_by(owner))
+                    || changes.concerns_machines && state.needs_network());
+            // If none is free, the agent says why.
+            let settings = is_needed.then(|| all.clone().find(is_free).or_else(|| all.next()))?;
+            return settings.map(NetworkCommand::Enable).map(Command::Network);
+        }
+        let keys = reports.iter().filter_map(|(agent, report)| Some((agent.clone(), report.key?)));
+        if changes.concerns_addresses
+            && let Some(update) = state.network_update(&keys.collect())
+        {
+            return Some(Command::Network(NetworkCommand::Update(update)));
+        }
+        let tasks = state.stranded_tasks_of(self.guests.iter());
+        (!tasks.is_empty()).then_some(Command::KillTasks { tasks, wipe: false, reason: KillReason::Outdated })
     }
 
     fn updates(&mut self, subscriber: &Subscriber) -> TableUpdates {
@@ -200,27 +251,4 @@ fn with_unready(mut table: NetworkTable, reports: &NetworkReports) -> NetworkTab
         table.machines.iter().filter(|machine| unready.contains(&machine.key)).map(|machine| machine.subnet),
     );
     table
-}
-
-fn next_command(input: &FeedInput<'_>, reports: &NetworkReports, assigns: bool) -> Option<Command> {
-    let state = &input.state;
-    if reports.is_empty() {
-        return None;
-    }
-    if state.network.is_none() {
-        let mut all =
-            DEFAULT_POOLS.into_iter().map(|pool| NetworkSettings { pool, port: DEFAULT_TUNNEL_PORT });
-        let is_free =
-            |pool: &NetworkSettings| reports.values().all(|report| pool.overlap(&report.routes).is_none());
-        let is_needed = input.is_network_on_demand && state.needs_network();
-        // If none is free, the agent says why.
-        let settings = is_needed.then(|| all.clone().find(is_free).or_else(|| all.next()))?;
-        return settings.map(NetworkCommand::Enable).map(Command::Network);
-    }
-    let keys = reports.iter().filter_map(|(agent, report)| Some((agent.clone(), report.key?)));
-    if assigns && let Some(update) = state.network_update(&keys.collect()) {
-        return Some(Command::Network(NetworkCommand::Update(update)));
-    }
-    let tasks = state.stranded_tasks();
-    (!tasks.is_empty()).then_some(Command::KillTasks { tasks, wipe: false, reason: KillReason::Outdated })
 }

@@ -49,7 +49,7 @@ async fn forget_unused(cluster: &MasterContext) {
             continue;
         }
         let unused =
-            tokio::task::spawn_blocking(move || state.unused_trees(clock::now())).await.unwrap_or_default();
+            system::tasks::spawn_blocking(move || state.unused_trees(clock::now())).await.unwrap_or_default();
         pause = COLLECTION_INTERVAL.max(begun.elapsed() * PAUSE_FACTOR);
         for trees in unused.chunks(FORGOTTEN_MAX) {
             propose(cluster, StoreCommand::Forget { trees: trees.to_vec() }).await;

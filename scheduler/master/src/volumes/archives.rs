@@ -38,7 +38,7 @@ async fn relay(transfer: ServedTransfer, archive: TransferResult) -> TransferRes
         failed => return transfer.conclude(failed).await,
     };
     let (parts, mut sent) = mpsc::channel(1);
-    let sending = tokio::spawn(async move {
+    let sending = system::tasks::spawn(async move {
         let last = send_all_but_last(&transfer, archive, &parts).await;
         transfer.conclude(last).await.map_err(io::Error::from)
     });

@@ -1,6 +1,7 @@
 //! Brings mirrors to a new snapshot, and takes the steps of a transfer that ends with a switch to one.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use base::ids::{AgentId, TreeId};
@@ -59,31 +60,36 @@ async fn attempt(cluster: &MasterContext, job: &MirrorJob) -> TransferResult<Mir
 async fn update_mirror(pipe: &Pipe<'_>, mut request: MirrorRequest) -> TransferResult<MirrorUpdate> {
     // 0.5 could not replay a journal of pages after a rollback.
     request.is_compact = compresses(pipe) && pipe.cluster.state().feature_level().since_0_6();
+    let mut copied = 0;
     for volume in &request.volumes {
-        agree_on_baseline(pipe, volume).await?;
+        copied += agree_on_baseline(pipe, volume).await?;
     }
     let receive = MirrorCall::Receive(request.volumes.iter().map(|volume| volume.mirror.clone()).collect());
     let called_at = Instant::now();
     let answer = run(pipe, MirrorCall::Send(request), receive).await?;
     let receipt: SnapshotReceipt = answer.into_json(ANSWER_BYTES_MAX).await?;
     let age_millis = (called_at.elapsed().as_millis() as u64 + 1).saturating_sub(receipt.delay_millis);
-    Ok(MirrorUpdate { age_millis, pause_millis: receipt.pause_millis, sent_bytes: receipt.bytes })
+    Ok(MirrorUpdate { age_millis, pause_millis: receipt.pause_millis, sent_bytes: copied + receipt.bytes })
 }
 
-/// Lets the source know what the mirror contains. Usually it does already.
+/// Lets the source know what the mirror contains. Usually it does already. Returns the bytes of a first copy.
 async fn agree_on_baseline(
     pipe: &Pipe<'_>,
     MirroredVolume { source, mirror }: &MirroredVolume,
-) -> TransferResult<()> {
+) -> TransferResult<u64> {
+    let before = pipe.sent.load(Ordering::Relaxed);
     let baseline: Option<TreeId> = ask(pipe, pipe.from, MirrorCall::Baseline(source.clone())).await?;
     match ask(pipe, pipe.to, MirrorCall::Open(mirror.clone())).await? {
-        MirrorContent::Snapshot(tree) if Some(tree) == baseline => return Ok(()),
+        MirrorContent::Snapshot(tree) if Some(tree) == baseline => return Ok(0),
         MirrorContent::Snapshot(_) => {}
         // Otherwise both disks would need room for the whole volume twice.
         MirrorContent::Incomplete => copy_volumes(pipe, source.clone(), mirror.clone(), None, false).await?,
     }
+    let copied = pipe.sent.load(Ordering::Relaxed).saturating_sub(before);
     let back = Pipe { from: pipe.to, to: pipe.from, sent: pipe.sent.clone(), ..*pipe };
-    run(&back, MirrorCall::Manifest(mirror.clone()), MirrorCall::SetBaseline(source.clone())).await.map(drop)
+    run(&back, MirrorCall::Manifest(mirror.clone()), MirrorCall::SetBaseline(source.clone()))
+        .await
+        .map(|_| copied)
 }
 
 async fn ask<T: DeserializeOwned>(pipe: &Pipe<'_>, agent: &AgentId, call: MirrorCall) -> TransferResult<T> {

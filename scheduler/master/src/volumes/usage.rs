@@ -24,7 +24,7 @@ const CALLS_MAX: usize = 16;
 /// Renews the measurements that are old. Waits for at most `patience`; later answers serve the next request.
 pub async fn measure(cluster: &Arc<MasterContext>, patience: Duration) {
     let (due, cluster) = (take_due(cluster), cluster.clone());
-    let measuring = tokio::spawn(async move {
+    let measuring = system::tasks::spawn(async move {
         let calls = stream::iter(due).map(|(agent, keys)| measure_on(cluster.clone(), agent, keys));
         calls.buffer_unordered(CALLS_MAX).count().await
     });

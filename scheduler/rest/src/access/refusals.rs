@@ -37,7 +37,7 @@ impl RefusalRecorder {
             return;
         }
         match waiting.len() {
-            0 => drop(tokio::spawn(self.clone().send(master.clone()))),
+            0 => drop(system::tasks::spawn(self.clone().send(master.clone()))),
             RECORDED_MAX.. => return waiting[RECORDED_MAX - 1].left_out += 1,
             _ => {}
         }

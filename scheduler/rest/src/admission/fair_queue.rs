@@ -136,7 +136,7 @@ impl Drop for WorkSlot {
         if pause.is_zero() {
             return queue.free_slot();
         }
-        tokio::spawn(async move {
+        system::tasks::spawn(async move {
             sleep(pause).await;
             queue.free_slot();
         });

@@ -70,7 +70,7 @@ impl LargeChanges {
             timeout_at(deadline - LOG_TIME_MIN, slot).await.ok().flatten().ok_or(CommandError::Busy)?;
         let master = master.clone();
         // A task of its own, since the command is in the log also if its client has gone.
-        let proposed = tokio::spawn(slot.wait_for(async move { master.propose(command).await }));
+        let proposed = system::tasks::spawn(slot.wait_for(async move { master.propose(command).await }));
         let proposed = timeout_at(deadline, proposed).await.ok().and_then(Result::ok);
         proposed.unwrap_or(Err(CommandError::OutcomeUnknown))
     }
@@ -87,7 +87,7 @@ fn large_bytes(command: &Command) -> Option<usize> {
     {
         return None;
     }
-    postcard::experimental::serialized_size(command).ok().filter(|bytes| *bytes > SMALL_BYTES_MAX)
+    command.size().filter(|bytes| *bytes > SMALL_BYTES_MAX)
 }
 
 /// Whether a command writes no definition, policy or secret, apart from those of apps that get another number of instances.

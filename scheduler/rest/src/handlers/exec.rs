@@ -251,7 +251,7 @@ pub(crate) fn tunnel(
     let leader = hyper::upgrade::on(&mut response);
     let (mut changes, leadership) = (api.leader_watch.watch_leadership(), leadership.clone());
     let shutdown = api.shutdown.clone();
-    tokio::spawn(async move {
+    system::tasks::spawn(async move {
         let Ok((client, leader)) = tokio::try_join!(client, leader) else { return };
         tokio::select! {
             () = copy_until_closed(TokioIo::new(client), TokioIo::new(leader)) => {}

@@ -93,7 +93,7 @@ pub(crate) async fn forecast(api: &ApiContext, request: &ApiRequest) -> ApiResul
     }
     let (state, measured, control) =
         (api.cluster.state(), api.cluster.measured(), api.cluster.options().control);
-    let planning = tokio::task::spawn_blocking(move || {
+    let planning = system::tasks::spawn_blocking(move || {
         let options = control.plan_options(measured.conditions.of_agents(), system::clock::now());
         forecasts(&state, &measured, &all, &chosen, options)
     });

@@ -195,7 +195,7 @@ pub(crate) fn stream_backup(api: &ApiContext) -> Response {
     let body = stream::try_unfold(parts, move |mut parts| async move {
         json_stream::check_deadline(deadline)?;
         // Encoding a chunk of 1 MiB takes too long for a runtime thread.
-        let encoded = tokio::task::spawn_blocking(move || (parts.next(), parts)).await;
+        let encoded = system::tasks::spawn_blocking(move || (parts.next(), parts)).await;
         let (part, parts) = encoded.map_err(std::io::Error::other)?;
         Ok::<_, std::io::Error>(part.map(|part| (Bytes::from(part), parts)))
     });

@@ -83,7 +83,7 @@ pub(super) async fn read_log(api: &ApiContext, log: &OpenLog) -> Option<Transfer
         archive => archive.ok()?,
     };
     let (sender, mut parts) = tokio::sync::mpsc::channel(16);
-    let reading = tokio::spawn(archive.read_by(move |archive| {
+    let reading = system::tasks::spawn(archive.read_by(move |archive| {
         let write = |bytes: Vec<u8>| {
             sender.blocking_send(Ok(bytes.into())).map_err(|_| io::ErrorKind::BrokenPipe.into())
         };

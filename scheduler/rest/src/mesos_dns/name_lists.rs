@@ -110,7 +110,7 @@ fn fill(chunk: &mut Vec<u8>, parts: &mut JsonParts) -> serde_json::Result<bool> 
 /// client sees that the list is incomplete.
 fn streamed(queue: Arc<FairQueue>, client: ClientConnection, first: NextChunk) -> Body {
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(async move {
+    system::tasks::spawn(async move {
         let is_over = tokio::select! {
             sent = timeout_at(send_deadline(), send(&queue, &client, &sender, first)) => {
                 matches!(sent, Ok(Some(())))

@@ -196,7 +196,7 @@ pub(crate) async fn stream(api: &Arc<ApiContext>, request: &ApiRequest) -> ApiRe
     let counter = api.client_limits.log_counter(request, &state);
     let (frames, queue) = mpsc::channel(FRAMES_MAX);
     let sender = Arc::new(LogSender { api: Arc::clone(api), counter, unread, frames });
-    let following = AbortOnDropHandle::new(tokio::spawn(follow(sender, subject, selection)));
+    let following = AbortOnDropHandle::new(system::tasks::spawn(follow(sender, subject, selection)));
     let frames = stream::unfold((queue, following), |(mut queue, following)| async move {
         let frame: Bytes = queue.recv().await?;
         Some((Ok::<_, Infallible>(frame), (queue, following)))

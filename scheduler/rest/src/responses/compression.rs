@@ -72,7 +72,7 @@ impl CompressedBody {
             let is_last = chunk.is_none();
             let permit = Arc::clone(&self.thread).acquire_owned().await.map_err(io::Error::other)?;
             let mut encoder = self.encoder;
-            let compressing = tokio::task::spawn_blocking(move || {
+            let compressing = system::tasks::spawn_blocking(move || {
                 // The thread holds the permit, because it continues after the client has disconnected.
                 let _permit = permit;
                 match chunk {

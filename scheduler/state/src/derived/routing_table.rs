@@ -95,10 +95,7 @@ impl State {
 
     /// Whether a route asks all agents to listen on its port.
     pub fn publishes_ports(&self) -> bool {
-        self.routing
-            .apps()
-            .flat_map(|app| self.routing.routes_of(app))
-            .any(|route| route.options.publish.is_some())
+        !self.routing.publishers.is_empty()
     }
 
     /// Returns the routes of an app.

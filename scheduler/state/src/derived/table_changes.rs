@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::ids::Owner;
+use base::ids::{AppId, Owner};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use mutants::Mutant;
@@ -21,6 +21,8 @@ pub struct TableChanges {
     pub owners: BTreeSet<Owner>,
     /// Whether [`State::network_update`] may have another result.
     pub concerns_addresses: bool,
+    /// Whether [`State::network_machines`] may have another result, other than by the tasks of absent machines.
+    pub concerns_machines: bool,
 }
 
 /// Returns the keys whose values differ between two versions of a map, at the cost of the differences.
@@ -42,15 +44,24 @@ impl State {
         owners.extend(
             apps.filter(|app| definition(before, *app) != definition(self, *app)).cloned().map(Owner::App),
         );
-        let mut concerns_addresses =
-            !owners.is_empty() || before.network != self.network || before.trust != self.trust;
+        let asked = |state: &Self, id: &AppId| {
+            let app = &state.app(id)?.app;
+            let replicas = AddressName::of_replicas(app).next().map(|_| (app.instances, app.members));
+            Some((Vec::from_iter(AddressName::of(app)), replicas))
+        };
+        let mut concerns_machines = before.network != self.network || before.trust != self.trust;
+        let mut concerns_addresses = concerns_machines
+            || owners
+                .iter()
+                .any(|owner| matches!(owner, Owner::App(id) if asked(before, id) != asked(self, id)));
         owners.extend(changed_keys(&before.tasks, &self.tasks).map(|task| task.instance.owner.clone()));
         for id in changed_keys(&before.agents, &self.agents) {
             let is_silent = |agent: &Agent| agent.names_withdrawn && !mutants::is_enabled(Mutant::StaleRows);
-            let read =
-                |state: &Self| state.agents.get(id).map(|agent| (agent.info.clone(), is_silent(agent)));
+            let read = |state: &Self| {
+                state.agents.get(id).map(|agent| (agent.info.clone(), agent.presence, is_silent(agent)))
+            };
             if read(before) != read(self) {
-                concerns_addresses = true;
+                (concerns_addresses, concerns_machines) = (true, true);
                 owners.extend(self.tasks_on(id).map(|task| task.id.instance.owner.clone()));
             }
         }
@@ -75,13 +86,15 @@ impl State {
         let is_left = |state: &Self, app| {
             state.app(app).is_some_and(|entry| state.leaves_labels_to_traefik(&entry.app))
         };
-        if !hosts.is_empty()
-            || changed_keys(&before.apps, &self.apps).any(|app| is_left(before, app) != is_left(self, app))
-            || !before.routing.ptr_eq(&self.routing)
+        let concerns_all = changed_keys(&before.apps, &self.apps)
+            .any(|app| is_left(before, app) != is_left(self, app))
             || before.masters != self.masters
-            || before.certificates.ingress != self.certificates.ingress
-        {
-            for app in self.routed_apps(scope) {
+            || before.certificates.ingress != self.certificates.ingress;
+        if concerns_all || !hosts.is_empty() || !before.routing.ptr_eq(&self.routing) {
+            concerns_machines = true;
+            let affected = self.routing.affected(&before.routing, hosts.iter().copied());
+            let affected = affected.filter(|_| !concerns_all && scope == RoutingScope::Declared);
+            for app in affected.unwrap_or_else(|| self.routed_apps(scope)) {
                 let routes = self.routes_of(app, scope);
                 let mut served = routes.iter().filter_map(|status| status.route.address.host());
                 if served.any(|host| {
@@ -103,13 +116,16 @@ impl State {
         let apps =
             owners.iter().filter_map(|owner| if let Owner::App(app) = owner { Some(app) } else { None });
         let groups: BTreeSet<String> = apps.map(|app| top_level_group(app).to_owned()).collect();
-        for (app, rules) in self.route_rules() {
-            if rules.secret().is_some_and(|name| secrets.contains(name.trim_start_matches('/')))
-                || rules.forward_auth.is_some() && groups.contains(top_level_group(app))
-            {
+        for app in self.routing.with_logins.iter().filter(|_| !secrets.is_empty() || !groups.is_empty()) {
+            if self.routing.routes_of(app).iter().filter_map(|route| route.options.rules.as_ref()).any(
+                |rules| {
+                    rules.secret().is_some_and(|name| secrets.contains(name.trim_start_matches('/')))
+                        || rules.forward_auth.is_some() && groups.contains(top_level_group(app))
+                },
+            ) {
                 owners.insert(Owner::App(app.clone()));
             }
         }
-        TableChanges { owners, concerns_addresses }
+        TableChanges { owners, concerns_addresses, concerns_machines }
     }
 }

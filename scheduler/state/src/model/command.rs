@@ -144,6 +144,12 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns about how many bytes it adds to a log entry.
+    pub fn size(&self) -> Option<usize> {
+        let mut bytes = Vec::new();
+        base::tagged::put(self, &mut bytes).ok().map(|()| bytes.len())
+    }
+
     /// Returns about how many tasks the command changes; the time to apply it grows with them.
     pub fn tasks(&self) -> usize {
         match self {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use base::ids::{AgentId, AppId, TaskId};
+use base::ids::{AgentId, AppId, Owner, TaskId};
 use base::limits::NETWORK_ADDRESSES_MAX;
 use imbl::OrdMap;
 use mutants::Mutant;
@@ -165,20 +165,34 @@ impl State {
 
     /// Whether an app or a job asks for the cluster network, for a service address, or for the resets that follow a new primary.
     pub fn needs_network(&self) -> bool {
-        let is_of_run = |task: &&std::sync::Arc<super::Task>| task.id.run().is_some();
-        self.definitions().any(|app| AddressName::of(app).next().is_some() || app.primary_check.is_some())
-            || self.tasks.values().filter(is_of_run).any(|task| task.app.cluster_network().is_some())
+        let runs = self.runs.keys().cloned().map(Owner::from);
+        self.apps.keys().cloned().map(Owner::App).chain(runs).any(|owner| self.is_network_needed_by(&owner))
+    }
+
+    /// Like [`Self::needs_network`], for one app or run.
+    pub fn is_network_needed_by(&self, owner: &Owner) -> bool {
+        match owner {
+            Owner::App(id) => self.app(id).is_some_and(|entry| {
+                AddressName::of(&entry.app).next().is_some() || entry.app.primary_check.is_some()
+            }),
+            Owner::Run(id) => self.tasks_of_run(id).any(|task| task.app.cluster_network().is_some()),
+        }
     }
 
     /// Returns the tasks that are left in the network namespace of a task that has been replaced.
     pub fn stranded_tasks(&self) -> Vec<TaskId> {
+        self.stranded_tasks_of(self.apps.keys())
+    }
+
+    /// Like [`Self::stranded_tasks`], for some apps.
+    pub fn stranded_tasks_of<'a>(&self, apps: impl Iterator<Item = &'a AppId>) -> Vec<TaskId> {
         let running = |app: &AppId| -> Vec<_> {
             let tasks = self.tasks_of(app);
             tasks.filter(|task| task.goal == Goal::Running && task.condition == Condition::Running).collect()
         };
         // A command that is to run once must not be repeated.
-        let apps = self
-            .definitions()
+        let apps = apps
+            .filter_map(|id| Some(&self.app(id)?.app))
             .filter(|app| !app.run_to_completion && !app.start_on_attach && app.namespace_owner().is_some());
         let stranded = apps.flat_map(|app| running(&app.id)).filter(|task| {
             let owners = task.app.namespace_owner().into_iter().flat_map(|owner| running(&owner));

@@ -4,7 +4,7 @@
 //! The apps directly under the root count as one group.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::{AppId, GroupId};
@@ -26,6 +26,9 @@ pub struct RouteOwners {
     apps: OrdMap<AppId, Arc<RoutedApp>>,
     claims: OrdSet<RouteClaim>,
     traefiks: OrdMap<AppId, TraefikReach>,
+    /// The apps that publish a port, and those with rules that read a secret or another app.
+    pub(crate) publishers: OrdSet<AppId>,
+    pub(crate) with_logins: OrdSet<AppId>,
 }
 
 /// The routes of one definition.
@@ -202,6 +205,8 @@ impl RouteOwners {
         }
         if let Some(before) = self.apps.remove(app) {
             self.traefiks.remove(app);
+            self.publishers.remove(app);
+            self.with_logins.remove(app);
             for route in &before.routes {
                 self.claims.remove(&before.claim(app, route));
             }
@@ -209,6 +214,14 @@ impl RouteOwners {
         if let Some(routed) = routed {
             self.claims.extend(routed.routes.iter().map(|route| routed.claim(app, route)));
             self.traefiks.extend(routed.traefik.clone().map(|reach| (app.clone(), reach)));
+            for options in routed.routes.iter().map(|route| &route.options) {
+                let login = options
+                    .rules
+                    .as_ref()
+                    .filter(|rules| rules.secret().is_some() || rules.forward_auth.is_some());
+                self.with_logins.extend(login.map(|_| app.clone()));
+                self.publishers.extend(options.publish.map(|_| app.clone()));
+            }
             self.apps.insert(app.clone(), routed);
         }
     }
@@ -243,6 +256,28 @@ impl RouteOwners {
     /// Whether both are one and the same, which is known without reading them.
     pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
         self.apps.ptr_eq(&other.apps) || self.apps.is_empty() && other.apps.is_empty()
+    }
+
+    /// Returns the apps that claim one of these hosts, or a host or port whose claims differ from `before`. `None` stands for all.
+    pub(crate) fn affected<'a>(
+        &'a self,
+        before: &'a Self,
+        hosts: impl Iterator<Item = &'a str>,
+    ) -> Option<Vec<&'a AppId>> {
+        let mut names = BTreeSet::from_iter(hosts.map(str::to_owned));
+        if self.traefiks != before.traefiks || names.iter().any(|host| host.starts_with('*')) {
+            return None;
+        }
+        let mut apps = Vec::from_iter(crate::changed_keys(&before.apps, &self.apps));
+        let routes = apps.iter().flat_map(|app| [before, self].map(|then| then.routes_of(app))).flatten();
+        names.extend(routes.map(|route| route.address.claim()));
+        apps.extend(
+            names
+                .iter()
+                .flat_map(|name| self.claims_of(name))
+                .filter_map(|claim| Some(&claim.holder.as_ref()?.app)),
+        );
+        Some(apps)
     }
 
     fn claims_of<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a RouteClaim> + use<'a> {

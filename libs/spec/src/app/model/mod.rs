@@ -70,6 +70,18 @@ fn json_bytes<T: Default + PartialEq + Serialize>(value: &T) -> usize {
     if is_default(value) { 0 } else { serde_json::to_vec(value).map_or(0, |json| json.len()) }
 }
 
+impl App {
+    /// Reads the JSON that an app was written as. Unlike `Deserialize`, it is compiled only once.
+    pub fn from_json(json: &[u8]) -> serde_json::Result<Arc<Self>> {
+        serde_json::from_slice(json).map(Arc::new)
+    }
+
+    /// Like [`Self::from_json`], for JSON that has been parsed.
+    pub fn from_value(json: &serde_json::Value) -> serde_json::Result<Arc<Self>> {
+        Self::from_json(&serde_json::to_vec(json)?)
+    }
+}
+
 // No number of a definition is NaN, so each is equal to itself. `Arc` therefore compares the addresses first.
 impl Eq for App {}
 
@@ -407,7 +419,7 @@ impl serde::de::Visitor<'_> for JsonAppVisitor {
     }
 
     fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<JsonApp, E> {
-        serde_json::from_slice(bytes).map(|app| JsonApp(Arc::new(app))).map_err(E::custom)
+        App::from_json(bytes).map(JsonApp).map_err(E::custom)
     }
 }
 

@@ -6,7 +6,6 @@ pub(super) mod fields;
 pub use super::read::pod::{is_pod_document, unknown_fields};
 pub use fields::json_schema;
 
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::model::*;
@@ -128,7 +127,7 @@ pub fn document_of_shown(shown: &Value) -> Option<Value> {
     if !has_version {
         complete["version"] = json!(base::time::Timestamp::default());
     }
-    let mut document = document(&App::deserialize(complete).ok().filter(App::is_pod)?);
+    let mut document = document(&*App::from_value(&complete).ok().filter(|app| app.is_pod())?);
     document.as_object_mut()?.retain(|name, _| has_version || name != "version");
     Some(document)
 }

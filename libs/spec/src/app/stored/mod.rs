@@ -75,7 +75,7 @@ impl Visitor<'_> for StoredAppVisitor {
     fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<StoredApp, E> {
         let app = match bytes {
             [FORMAT, fields @ ..] => read(fields).map_err(E::custom),
-            [b'{', ..] => serde_json::from_slice(bytes).map(Arc::new).map_err(E::custom),
+            [b'{', ..] => App::from_json(bytes).map_err(E::custom),
             _ => Err(E::custom("an app of an unknown form")),
         };
         app.map(StoredApp)
@@ -121,15 +121,23 @@ const RELEASE: u8 = 128;
 /// The highest tag of a field that 0.3.0 knows.
 pub(super) const LAST_TAG_OF_0_3: u8 = 41;
 
+fn tags_in(mut bits: u128) -> impl Iterator<Item = u8> {
+    std::iter::from_fn(move || {
+        let tag = bits.trailing_zeros() as u8;
+        bits &= bits.wrapping_sub(1);
+        (tag <= App::LAST_TAG).then_some(tag)
+    })
+}
+
 /// Writes the fields that differ from their defaults, in the order of their tags.
 fn write(app: &App, out: &mut Vec<u8>) -> Result<(), Error> {
     let usual = &*USUAL;
-    for tag in 1..=App::LAST_TAG {
+    for tag in tags_in(app.set_tags() | 1 << ID | 1 << VERSION | 1 << VERSION_INFO) {
         match tag {
             ID if app.id != usual.id => plain::put(&(tag, &app.id), out)?,
             VERSION if app.version != usual.version => plain::put(&(tag, app.version), out)?,
             VERSION_INFO if app.version_info.is_some() => plain::put(&(tag, app.version_info), out)?,
-            _ => app.put_field(tag, usual, out)?,
+            _ => app.put_field(tag, out)?,
         }
     }
     if app.upgrade_strategy.release != usual.upgrade_strategy.release {
@@ -166,7 +174,9 @@ impl App {
     /// Returns the size of the fields with higher tags than `last` in the binary form.
     pub(super) fn stored_bytes_after(&self, last: u8) -> usize {
         let mut bytes = Vec::new();
-        let written = (last + 1..=Self::LAST_TAG).try_for_each(|tag| self.put_field(tag, &USUAL, &mut bytes));
+        let written = tags_in(self.set_tags())
+            .filter(|tag| *tag > last)
+            .try_for_each(|tag| self.put_field(tag, &mut bytes));
         written.map_or(0, |()| bytes.len())
     }
 }

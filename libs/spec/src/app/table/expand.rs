@@ -109,18 +109,22 @@ macro_rules! app_fields {
                 last
             };
 
-            /// Appends the field with this tag to the binary form, unless it has its default or no row has the tag.
-            pub(super) fn put_field(&self, tag: u8, usual: &Self, out: &mut Vec<u8>) -> postcard::Result<()> {
+            /// Returns a bit for the tag of each row whose field differs from its default.
+            pub(super) fn set_tags(&self) -> u128 {
+                let usual = &*USUAL;
+                $(u128::from(self.$field != usual.$field) << $tag)|*
+            }
+
+            /// Appends the field with this tag to the binary form, if a row has the tag.
+            pub(super) fn put_field(&self, tag: u8, out: &mut Vec<u8>) -> postcard::Result<()> {
                 #[deny(unreachable_patterns, reason = "two rows have the same tag")]
-                #[allow(clippy::collapsible_match, reason = "a guard would hide that")]
                 match tag {
-                    $($tag => if self.$field != usual.$field {
+                    $($tag => {
                         out.push(tag);
-                        values::$form::put(&self.$field, out)?;
+                        values::$form::put(&self.$field, out)
                     })*
-                    _ => {}
+                    _ => Ok(()),
                 }
-                Ok(())
             }
 
             /// Reads the field with this tag from the front of `rest`.

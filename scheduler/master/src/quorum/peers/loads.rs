@@ -33,7 +33,7 @@ impl Peers {
 
     pub(super) async fn send_load(&self, since: Timestamp, mut connection: PeerConnection) -> io::Result<()> {
         let cluster = self.cluster.clone();
-        let encoded = tokio::task::spawn_blocking(move || cluster.loads.encode(since)).await??;
+        let encoded = system::tasks::spawn_blocking(move || cluster.loads.encode(since)).await??;
         for chunk in encoded.chunks(wire::HELLO_BYTES_MAX / 2).map(Some).chain([None]) {
             connection.writer.write(&wire::encode_chunk(chunk)).await?;
         }

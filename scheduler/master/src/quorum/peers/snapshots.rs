@@ -84,7 +84,7 @@ async fn send(peers: &Arc<Peers>, to: u64, snapshot: OutgoingSnapshot) -> Result
 /// Reads chunks on a blocking thread, a few ahead of the receiver.
 fn read_ahead(chunks: SnapshotChunks) -> mpsc::Receiver<io::Result<Vec<u8>>> {
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
-    tokio::task::spawn_blocking(move || {
+    system::tasks::spawn_blocking(move || {
         for chunk in chunks {
             let chunk = chunk.map_err(io::Error::other);
             let bad = chunk.is_err();
@@ -155,14 +155,14 @@ impl<T: Send + 'static> BlockingResource<T> {
         work: impl FnOnce(T) -> R + Send + 'static,
     ) -> io::Result<R> {
         let inner = self.0.take().ok_or_else(|| io::Error::other("an earlier operation was cancelled"))?;
-        Ok(tokio::task::spawn_blocking(move || work(inner)).await?)
+        Ok(system::tasks::spawn_blocking(move || work(inner)).await?)
     }
 }
 
 impl<T: Send + 'static> Drop for BlockingResource<T> {
     fn drop(&mut self) {
         if let Some(inner) = self.0.take() {
-            tokio::task::spawn_blocking(move || drop(inner));
+            system::tasks::spawn_blocking(move || drop(inner));
         }
     }
 }

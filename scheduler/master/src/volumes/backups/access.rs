@@ -38,7 +38,7 @@ pub async fn set_target(
         agents.iter().map(|agent| repository.ask(agent, BackupAction::Probe, b"write".to_vec())).collect();
     let found: Vec<(String, bool)> = stream::iter(probes).buffered(PROBES_AT_ONCE).try_collect().await?;
     let derived =
-        tokio::task::spawn_blocking(move || ClusterKey::from_password(&password, key.as_bytes())).await;
+        system::tasks::spawn_blocking(move || ClusterKey::from_password(&password, key.as_bytes())).await;
     repository.secrets.password_key = derived.map_err(|error| TransferError::Refused(error.to_string()))?;
     repository.secrets.store(&keys.cluster_key, settings);
     settings.repository.clone_from(&found[0].0);

@@ -137,7 +137,7 @@ async fn cluster_body(repository: &RemoteRepository, state: Arc<State>) -> Trans
     let uploads = state.store.trees.iter().filter(|(_, record)| record.saved.is_none());
     let parts = ClusterParts { sealed_keys, uploads: uploads.map(|(key, _)| key.clone()).collect() };
     let header = BackupHeader::of(&state, repository.cluster.current_leadership().term, clock::now());
-    let encoding = tokio::task::spawn_blocking(move || {
+    let encoding = system::tasks::spawn_blocking(move || {
         let mut body = format!("{}\n", serde_json::json!(parts)).into_bytes();
         backup::write(&header, backup::without_keys(&state).snapshot()).for_each(|part| body.extend(part));
         body

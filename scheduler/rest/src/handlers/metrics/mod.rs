@@ -56,7 +56,7 @@ pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> Response {
     let (observed, queue) = (master.observed_conditions(), master.queue.load_full());
     let ingresses = master.ingresses.load_full();
     let is_leading = api.leader_watch.current_leadership().leading;
-    let counting = tokio::task::spawn_blocking(move || {
+    let counting = system::tasks::spawn_blocking(move || {
         let details = is_leading.then(|| {
             let apps = AppMetrics::of(&state, &usage, &observed, now());
             let agents = AgentMetrics::of(&state, &usage, &conditions);
