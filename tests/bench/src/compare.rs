@@ -2,11 +2,11 @@
 //! that it prints. The order of the two builds changes with each round, since the second run may find a warmer machine.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, ensure};
-use harness::cargo::{self, Profile};
+use harness::cargo;
 
 /// Environment variable with the directory of the programs that a benchmark starts, instead of those of this build.
 pub(crate) const PROGRAMS: &str = "GANTRY_BENCH_PROGRAMS";
@@ -29,7 +29,8 @@ const COMPARABLE: [&str; 13] = [
 ];
 
 /// Medians that differ by less than this share count as equal.
-const EQUAL_SHARE: f64 = 0.05;
+pub(crate) const EQUAL_SHARE: f64 = 0.05;
+pub(crate) const BUILDS: [&str; 2] = ["old", "new"];
 
 /// Options of `cargo xtask bench compare`.
 #[derive(clap::Args)]
@@ -53,26 +54,32 @@ pub fn run(options: &CompareArgs) -> anyhow::Result<ExitCode> {
         "`{name}` cannot be compared in this way: choose from {} (`place` has --save and --against)",
         COMPARABLE.join(", ")
     );
-    let old = options.old.canonicalize().with_context(|| format!("cannot read {}", options.old.display()))?;
-    ensure!(old.join("clusterctl").is_file(), "there is no clusterctl in {}", old.display());
-    let builds = [("old", old), ("new", cargo::programs_dir(Profile::Release))];
     let mut printed = [Vec::new(), Vec::new()];
-    for round in 0..options.rounds as usize {
-        for number in [round % 2, 1 - round % 2] {
-            let (build, programs) = &builds[number];
-            println!("round {} of {}: {build}", round + 1, options.rounds);
-            let mut command = Command::new(cargo::own_program());
-            command.args(&options.bench).env(PROGRAMS, programs).stderr(Stdio::inherit());
-            let output = command.output()?;
-            let text = String::from_utf8_lossy(&output.stdout);
-            ensure!(output.status.success(), "the benchmark of the {build} build failed:\n{text}");
-            printed[number].push(PrintedNumbers::parse(&text));
-        }
+    for (run, (number, mut command)) in in_turn(&options.old, options.rounds)?.into_iter().enumerate() {
+        let build = BUILDS[number];
+        println!("round {} of {}: {build}", run / 2 + 1, options.rounds);
+        let output = command.args(&options.bench).output()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        ensure!(output.status.success(), "the benchmark of the {build} build failed:\n{text}");
+        printed[number].push(PrintedNumbers::parse(&text));
     }
     println!("medians; * marks those that differ by more than 5 % and lie outside of the old build's runs");
     let [old, new] = &printed;
     compare(old, new).iter().for_each(|number| println!("{number}"));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns this program once for each run, with the position in [`BUILDS`] of the build that it will measure.
+pub(crate) fn in_turn(old: &Path, rounds: u32) -> anyhow::Result<Vec<(usize, Command)>> {
+    let old = old.canonicalize().with_context(|| format!("cannot read {}", old.display()))?;
+    ensure!(old.join("clusterctl").is_file(), "there is no clusterctl in {}", old.display());
+    let builds = [old, crate::measured_programs()];
+    let run = |number: usize| {
+        let mut command = Command::new(cargo::own_program());
+        command.env(PROGRAMS, &builds[number]).stderr(Stdio::inherit());
+        (number, command)
+    };
+    Ok((0..rounds as usize).flat_map(|round| [round % 2, 1 - round % 2]).map(run).collect())
 }
 
 /// The numbers that a run has printed.

@@ -1,11 +1,13 @@
 //! Benchmarks. Each prints measurements and ratios of one run on one machine.
 
 mod backup;
+mod cell;
 mod compare;
 mod containers;
 mod dns;
 mod files;
 mod forward;
+mod guard;
 mod jobs;
 mod masters;
 mod measurements;
@@ -54,6 +56,12 @@ pub enum BenchCommand {
     Groups(groups::GroupsArgs),
     /// A million tasks on simulated agents: start, steady state, loss of the leader, removal.
     Million(million::MillionArgs),
+    /// A cluster with every feature on, at two sizes: releases, the leader's load and memory, and `status`.
+    Cell(cell::CellArgs),
+    /// Time from a request until one process runs, and until a hundred do.
+    Processes(jobs::processes::ProcessesArgs),
+    /// The headline benchmarks with this build and the last release in turn; fails on a loss.
+    Guard(guard::GuardArgs),
     /// Memory and CPU time of an idle cluster: one process, an agent with tasks, its master.
     Idle(idle::IdleArgs),
     /// Searches of the log archive beside `zcat | grep`, and the agent's CPU time with quiet containers.
@@ -112,22 +120,18 @@ const PACKAGES: [&str; 3] = ["clusterctl", "bench", "hello"];
 
 /// Runs a benchmark.
 pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
+    if cfg!(debug_assertions) && std::env::var_os(compare::PROGRAMS).is_some() {
+        eprintln!(
+            "note: with {} nothing is built, so the benchmark's own clients are not optimized",
+            compare::PROGRAMS
+        );
+    }
     match bench {
         BenchCommand::Place(options) => place::run(options),
-        // These only wait for other programs.
-        BenchCommand::Mirror(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
-            measure(mirror::run(options))
-        }
-        BenchCommand::Backup(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
-            backup::run(options)
-        }
-        BenchCommand::Compose(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
-            containers::compose::run(options)
-        }
-        BenchCommand::BadRelease(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
-            containers::bad_release::run(options)
-        }
-        _ if cfg!(debug_assertions) => exec_optimized(),
+        _ if cfg!(debug_assertions) && std::env::var_os(compare::PROGRAMS).is_none() => exec_optimized(),
+        BenchCommand::Cell(options) => measure(cell::run(options)),
+        BenchCommand::Processes(options) => measure(jobs::processes::run(options)),
+        BenchCommand::Guard(options) => guard::run(options).map(Termination::report),
         BenchCommand::Compose(options) => containers::compose::run(options),
         BenchCommand::BadRelease(options) => bad_release::run(options),
         BenchCommand::Recovery(options) => recovery::run(options),

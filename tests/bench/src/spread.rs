@@ -61,6 +61,7 @@ pub async fn run(options: &SpreadBenchArgs) -> anyhow::Result<()> {
     write_files(&dir.join("source"), options.megabytes).await?;
     let measured = async {
         let ratio = move_volume(&cluster, &dir, options.megabytes).await?;
+        crate::guard::rate("move beside tar", ratio);
         agents.iter().try_for_each(leave_first_processor)?;
         spread(&cluster, &dir, options).await?;
         ensure!(ratio >= MOVE_RATIO_MIN, "a move has less than {MOVE_RATIO_MIN} of the throughput of tar");
@@ -185,6 +186,7 @@ async fn spread(cluster: &DevCluster, dir: &Path, options: &SpreadBenchArgs) -> 
     );
     println!("p99 of writes   {idle:.2?} idle, {busy:.2?} during the distribution");
     ensure!(share < LEADER_SHARE_MAX, "the leader carries too much of the distribution");
+    crate::guard::cost("p99 of writes meanwhile, ms", busy.as_secs_f64() * 1e3);
     ensure!(busy <= idle.mul_f64(SLOWDOWN_MAX), "writes take more than {SLOWDOWN_MAX} times as long");
     Ok(())
 }

@@ -85,6 +85,7 @@ pub async fn run(options: &TransferBenchArgs) -> anyhow::Result<()> {
     println!("client:            {}", ProcessMemory::of(std::process::id())?);
     drop(cluster);
     fs::remove_dir_all(&dir)?;
+    crate::guard::rate("first upload beside tar", ratio);
     ensure!(ratio >= RATIO_MIN, "a first upload has less than {RATIO_MIN} of the throughput of tar");
     Ok(())
 }

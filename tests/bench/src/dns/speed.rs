@@ -145,6 +145,12 @@ fn measure(
             median(|result| result.load.answer_bytes),
             median(|result| result.load.failures),
         );
+        if server == GANTRY {
+            crate::guard::rate(
+                &format!("a CPU second, {apps} apps, {threads} threads"),
+                answers_per_processor_second,
+            );
+        }
         let failures_share = median(|result| result.load.failures / result.load.answers.max(1.0));
         ServerSpeed { zone: (apps, instances), threads, server, answers_per_processor_second, failures_share }
     };

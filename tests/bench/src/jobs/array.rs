@@ -83,6 +83,7 @@ pub async fn run(options: &ArrayBenchArgs) -> anyhow::Result<()> {
     let wanted = of_xargs / 2.0;
     println!("array: {rate:.0} tasks a second, {} of {} in {elapsed:.1?}", array.succeeded, array.total);
     ensure!(array.failed == 0, "{} indexes have failed", array.failed);
+    crate::guard::rate("indexes a second", rate);
     ensure!(rate >= wanted, "the array is slower than {wanted:.0} tasks a second");
     println!("ok: at least {wanted:.0} tasks a second");
     Ok(())

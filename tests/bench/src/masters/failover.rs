@@ -73,6 +73,7 @@ pub async fn run(options: &FailoverArgs) -> anyhow::Result<()> {
     }
     println!("kill -9 of the leader to the next accepted write, ms:");
     println!("            kills     min     p50     p90     p99     max");
+    crate::guard::cost("median, ms", Percentiles::of(gantry.clone()).p50.as_secs_f64() * 1e3);
     print(GantryServers::NAME, gantry);
     print(EtcdServers::NAME, etcd);
     print(NomadServers::NAME, nomad);

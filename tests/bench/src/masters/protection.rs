@@ -116,6 +116,7 @@ pub async fn run(options: &ProtectionArgs) -> anyhow::Result<()> {
         println!("  a second of the cluster's CPU time {by_cpu}");
         println!("  CPU time of the clients, per cent  {:8.0} {:8.0}", clients.without, clients.with);
         let compared = if workload == MeasuredWorkload::Events { by_cpu } else { by_time };
+        crate::guard::rate(&format!("protected {name} a second"), compared.with);
         slow.extend((compared.ratios[1] < RATIO_MIN).then_some(name));
     }
     ensure!(

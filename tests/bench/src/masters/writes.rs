@@ -117,6 +117,9 @@ impl WritesResult {
 
 fn print(clients: usize, gantry: &[WritesResult], etcd: &[WritesResult]) {
     println!("{clients} clients");
+    median_run(gantry)
+        .iter()
+        .for_each(|run| crate::guard::rate(&format!("a second, {clients} clients"), run.per_second()));
     for (name, runs) in [(GantryServers::NAME, gantry), (EtcdServers::NAME, etcd)] {
         let Some(middle) = median_run(runs) else { continue };
         let spread = Percentiles::of(middle.latencies.clone());

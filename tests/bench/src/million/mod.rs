@@ -163,6 +163,9 @@ async fn start(
     );
     let (first, last) = (watch.rate(0, wanted / 10), watch.rate(wanted - wanted / 10, wanted));
     println!("start: the first tenth {first:.0} a second, the last {last:.0}, ratio {:.2}", last / first);
+    crate::guard::cost("start, s", took.as_secs_f64());
+    let peaks = processes.memory()?.into_iter().take(options.masters).map(|(_, memory)| memory.peak);
+    crate::guard::cost("peak of a master, MiB", peaks.max().unwrap_or(0) as f64 / 1024.0);
     processes.print_cpu("start", &cpu, wanted);
     snapshot_pauses::print("start", processes.addresses()).await?;
     processes.print_memory_a_task(wanted)?;
@@ -223,6 +226,7 @@ async fn remove(options: &MillionArgs, processes: &ClusterProcesses) -> anyhow::
     watch.wait_until(options.patience(), |counts: &ClusterCounts| counts.all == 0).await?;
     removing.await??;
     println!("removal: no task left after {:.2} s", began.elapsed().as_secs_f64());
+    crate::guard::cost("removal, s", began.elapsed().as_secs_f64());
     processes.print_cpu("removal", &cpu, options.tasks());
     snapshot_pauses::print("removal", processes.addresses()).await?;
     processes.print_memory("all removed")?;

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use base::ids::TaskId;
 use harness::{ProcessCluster, RestClient, wait_for, wait_until};
 use serde_json::{Value, json};
@@ -51,21 +51,11 @@ pub(super) fn measure(programs: &Path, every_seconds: u64) -> Measured {
     }
     wait_for("the apps", || Ok(cluster.get("/v2/deployments")? == json!([])))?;
     for volume in cluster.read::<api::VolumeList>("/v1/volumes")?.volumes {
-        // Simulated tasks write nothing.
-        let member = volume.task_id.parse::<TaskId>()?.instance.uuid.to_string();
-        let directory = VolumeKey { member, ..VolumeKey::first_of_shared(&volume.owner) }.directory_name();
-        let data = cluster.path("agents/volumes").join(directory).join("data");
-        fs::create_dir_all(&data).and_then(|()| fs::write(data.join("rows"), "rows"))?;
+        write_data(&cluster.path("agents"), &volume)?;
         let path = format!("/v1/volumes/{}/mirror?everySeconds={every_seconds}", volume.task_id);
         cluster.request_ok("PUT", &path, &Value::Null)?;
     }
-    let mirrored = || {
-        let volumes = cluster.get("/v1/volumes")?["volumes"].take();
-        let is_fresh = |volume: &&Value| {
-            volume["mirror"]["ageSeconds"].as_u64().is_some_and(|age| age < 2 * every_seconds)
-        };
-        anyhow::Ok(volumes.as_array().context("no list")?.iter().filter(is_fresh).count())
-    };
+    let mirrored = || anyhow::Ok(fresh_mirrors(&cluster.get("/v1/volumes")?, every_seconds));
     let settled = wait_until("the mirrors", || {
         std::thread::sleep(Duration::from_secs(2));
         let count = mirrored()?;
@@ -79,4 +69,22 @@ pub(super) fn measure(programs: &Path, every_seconds: u64) -> Measured {
     // A leader that leaves its work undone has missed the goal.
     let figure = if settled.is_ok() && count == VOLUMES { percent } else { f64::INFINITY };
     Ok(([figure, 0.0], format!("{percent:.1} % of a core, with {count} of {VOLUMES} mirrors up to date")))
+}
+
+/// Gives a shared volume of simulated agents a file, since their tasks write nothing.
+pub(crate) fn write_data(agents: &Path, volume: &api::VolumeInfo) -> anyhow::Result<()> {
+    let member = volume.task_id.parse::<TaskId>()?.instance.uuid.to_string();
+    let directory = VolumeKey { member, ..VolumeKey::first_of_shared(&volume.owner) }.directory_name();
+    let data = agents.join("volumes").join(directory).join("data");
+    Ok(fs::create_dir_all(&data).and_then(|()| fs::write(data.join("rows"), "rows"))?)
+}
+
+/// Counts the mirrors in an answer of `/v1/volumes` that have missed no snapshot.
+pub(crate) fn fresh_mirrors(answer: &Value, every_seconds: u64) -> usize {
+    let ages = answer["volumes"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|volume| volume["mirror"]["ageSeconds"].as_u64());
+    ages.filter(|age| *age < 2 * every_seconds).count()
 }

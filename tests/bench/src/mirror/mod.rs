@@ -2,7 +2,7 @@
 //!
 //! Each agent has a loop device. The mirror's agent shares the processors with the task, and without `--mirror-dir` also the disk.
 
-mod idle;
+pub(crate) mod idle;
 mod volume;
 
 use std::fs::{self, File};
@@ -101,6 +101,8 @@ pub async fn run(options: &MirrorBenchArgs) -> anyhow::Result<()> {
                     ("a tenth of 0.5.0's".to_owned(), other.is_none_or(|[bytes, _]| first <= bytes / 10.0))
                 }
                 Case::Load => {
+                    crate::guard::rate("share of transactions", first);
+                    crate::guard::cost("longest pause, ms", second);
                     (format!("0.9, and a pause of {pause_max} ms"), first >= 0.9 && second <= pause_max)
                 }
                 Case::Large => ("within a factor of 3".to_owned(), second <= 3.0 * first),

@@ -104,6 +104,11 @@ fn measure(master: SocketAddr, server: &NetNamespace) -> anyhow::Result<bool> {
             100.0 * overhead,
             delay.as_millis()
         );
+        crate::guard::cost(&format!("connect beside a direct one, {services} services"), service / direct);
+        crate::guard::cost(&format!("change, {services} services, ms"), delay.as_secs_f64() * 1e3);
+        if overhead >= OVERHEAD_MAX || delay > DELAY_MAX {
+            println!("missed: less than {} % more, and {DELAY_MAX:?}", 100.0 * OVERHEAD_MAX);
+        }
         is_met &= overhead < OVERHEAD_MAX && delay <= DELAY_MAX;
     }
     Ok(is_met)
