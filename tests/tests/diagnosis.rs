@@ -8,7 +8,10 @@ use harness::wait_until;
 #[test]
 fn the_cause_of_each_fault_is_named_within_two_commands() -> anyhow::Result<()> {
     let mut cluster = FaultyCluster::start()?;
-    ensure!(!cluster.output(&["status"])?.contains(GOOD_APP), "an app without a fault is listed");
+    // It is bound to one agent, so the forecast names it as soon as the leader has made one.
+    let status = cluster.output(&["status"])?;
+    let mut lines = status.lines().filter(|line| !line.starts_with("if a machine is lost"));
+    ensure!(!lines.any(|line| line.contains(GOOD_APP)), "an app without a fault is listed: {status}");
     cluster.make_faults()?;
     for fault in &FAULTS {
         wait_until(&format!("{} to say `{}`", fault.place, fault.cause), || cluster.check_diagnosis(fault))?;
