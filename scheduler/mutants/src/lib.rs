@@ -187,6 +187,10 @@ pub enum Mutant {
     FollowFailedRun,
     /// A new checkpoint displaces the last one that an attempt could read.
     DropReadableCheckpoint,
+    /// A resumed run lacks the variables of the run that it continues.
+    ResumeWithoutVariables,
+    /// The latest run is resumed, whichever is named.
+    ResumeLatestRun,
     /// A leader resolves alerts before the agents have connected to it.
     ResolveUnseen,
     /// A task is charged only for the day on which it ends.

@@ -78,6 +78,8 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::CountStoppingMembers), 40),
     (SimMutant::Master(MasterMutant::FollowFailedRun), 40),
     (SimMutant::Master(MasterMutant::DropReadableCheckpoint), 40),
+    (SimMutant::Master(MasterMutant::ResumeWithoutVariables), 40),
+    (SimMutant::Master(MasterMutant::ResumeLatestRun), 80),
     (SimMutant::Master(MasterMutant::CloseLastDoor), 20),
     (SimMutant::Master(MasterMutant::PartUnmounted), 20),
     (SimMutant::Master(MasterMutant::MissAppChanges), 20),
@@ -157,6 +159,8 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | CountStoppingMembers
                 | FollowFailedRun
                 | DropReadableCheckpoint
+                | ResumeWithoutVariables
+                | ResumeLatestRun
                 | CloseLastDoor
                 | PartUnmounted
                 | MissAppChanges

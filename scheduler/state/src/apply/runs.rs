@@ -53,7 +53,9 @@ impl ApplyContext<'_> {
             let earlier;
             (earlier, inherited) =
                 self.state.checkpoints_to_resume(job, choice, request.resumed_run.as_ref())?;
-            for (name, value) in earlier.env.iter() {
+            for (name, value) in
+                earlier.env.iter().filter(|_| !mutants::is_enabled(mutants::Mutant::ResumeWithoutVariables))
+            {
                 request.env.entry(name.clone()).or_insert_with(|| value.clone());
             }
             spec::job::check_parameters(&request.env).map_err(|_| {

@@ -109,6 +109,7 @@ impl State {
         choice: CheckpointChoice,
         named: Option<&RunId>,
     ) -> Result<(&RunInfo, Vec<InheritedCheckpoint>), JobRefusal> {
+        let named = named.filter(|_| !mutants::is_enabled(mutants::Mutant::ResumeLatestRun));
         let is_meant = |run: &RunId| named.is_none_or(|named| named == run);
         let refuse = |reason| Err(JobRefusal::NotResumable(reason));
         let entry = self.job(id).ok_or_else(|| JobRefusal::NoJob(id.clone()))?;

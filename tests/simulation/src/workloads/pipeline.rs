@@ -1,5 +1,5 @@
 //! I76: a run that waits for another starts exactly if that has ended as required. I77: a doubtful checkpoint never displaces the
-//! previous one, and a resumed run has both.
+//! previous one, and a resumed run has both, and the variables, of the run that it continues.
 
 use std::collections::BTreeSet;
 
@@ -64,30 +64,46 @@ impl Pipeline {
         Ok(())
     }
 
+    /// Starts from nothing, from the latest checkpoint, or from that of a named run.
+    fn start_training(world: &mut World<'_>) -> Checked {
+        let job = job(
+            TRAINING,
+            json!({"checkpoint": {"path": "out"}}),
+            json!({"cpus": 0.01, "cmd": "sleep", "taskKillGracePeriodSeconds": 1}),
+        );
+        world.run(Command::Job(JobCommand::Create { job }))?;
+        let (state, is_named) = (world.state(), world.rng.bool());
+        let ended = state.job(&job_id(TRAINING)).map(|job| job.ended_runs()).unwrap_or_default();
+        let mut saved =
+            ended.iter().map(|run| &run.info).filter(|run| !checkpoints(&state, &run.id).is_empty());
+        let earlier =
+            if is_named { saved.next_back() } else { saved.next() }.filter(|_| world.rng.u8(..3) > 0);
+        let number = ended.len();
+        let own = ["RUN".to_owned(), format!("SET_{number}")].map(|name| (name, number.to_string()));
+        let request = RunRequest {
+            resumes: earlier.map(|_| CheckpointChoice::Latest),
+            resumed_run: earlier.filter(|_| is_named).map(|run| run.id.clone()),
+            env: own.clone().into(),
+            ..RunRequest::of(job_id(TRAINING))
+        };
+        let (left, mut env) =
+            earlier.map(|run| (checkpoints(&state, &run.id), run.env.clone())).unwrap_or_default();
+        env.extend(own);
+        let Outcome::RunStarted { id } = world.run(Command::Job(request.into()))? else { return Ok(()) };
+        let state = world.state();
+        let has_env = state.run_info(&id).is_some_and(|info| info.env.iter().eq(&env));
+        require(checkpoints(&state, &id) == left && has_env, "I77", || {
+            format!("{id} lacks {left:?} or {env:?}")
+        })
+    }
+
     fn train(&mut self, world: &mut World<'_>) -> Checked {
         let (state, id) = (world.state(), job_id(TRAINING));
         let Some(run) = state.runs_of(&id).next().map(|run| run.info.id.clone()) else {
-            let job = job(
-                TRAINING,
-                json!({"checkpoint": {"path": "out"}}),
-                json!({"cpus": 0.01, "cmd": "sleep", "taskKillGracePeriodSeconds": 1}),
-            );
-            world.run(Command::Job(JobCommand::Create { job }))?;
-            let left = state
-                .job(&id)
-                .and_then(|job| Some(checkpoints(&state, &job.ended_runs().first()?.info.id)))
-                .unwrap_or_default();
-            let request = RunRequest {
-                resumes: left.first().map(|_| CheckpointChoice::Latest),
-                ..RunRequest::of(id.clone())
-            };
-            let Outcome::RunStarted { id } = world.run(Command::Job(request.into()))? else { return Ok(()) };
-            return require(checkpoints(&world.state(), &id) == left, "I77", || {
-                format!("{id} lacks {left:?}")
-            });
+            return Self::start_training(world);
         };
         let Some(task) = state.tasks_of_run(&run).next() else { return Ok(()) };
-        if world.rng.u8(..5) == 0 {
+        if world.rng.u8(..3) == 0 {
             return world
                 .run(Command::Job(JobCommand::Stop { run, reason: StopReason::Requested }))
                 .map(drop);
@@ -110,7 +126,7 @@ impl Workload for Pipeline {
     fn step(&mut self, world: &mut World<'_>) -> Checked {
         match world.rng.u8(..16) {
             0 if self.stages.len() < STAGES_MAX => self.add_stage(world)?,
-            1 => self.train(world)?,
+            1 | 2 if self.saves < u8::MAX => self.train(world)?,
             _ => {}
         }
         self.check_stages(&world.state())
