@@ -7,6 +7,7 @@
 
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::backoff::Backoff;
@@ -382,9 +383,14 @@ const FAILED_INSPECTIONS_MAX: u32 = 10;
 
 /// Waits until the container is not running. It waits as long as the Engine is unavailable, because the
 /// container may keep running without it; the caller drops the future to stop waiting.
-pub(super) async fn wait_for_exit(version: &ApiVersion, name: &str) -> Result<Exit, RuntimeError> {
+/// Also returns whether the Engine was unavailable at some time, in which the exit may have gone unseen.
+pub(super) async fn wait_for_exit(version: &ApiVersion, name: &str) -> Result<(Exit, bool), RuntimeError> {
+    let was_away = AtomicBool::new(false);
+    let wait = || async {
+        version.wait_for_end(name).await.inspect_err(|_| was_away.store(true, Ordering::Relaxed))
+    };
     let inspect = || async { version.inspect(name).await.map(parse_inspected) };
-    until_exited(|| version.wait_for_end(name), inspect).await
+    Ok((until_exited(wait, inspect).await?, was_away.into_inner()))
 }
 
 async fn until_exited<W, I>(wait: impl Fn() -> W, inspect: impl Fn() -> I) -> Result<Exit, RuntimeError>

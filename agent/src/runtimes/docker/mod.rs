@@ -578,7 +578,18 @@ impl Runtime for DockerRuntime {
 
     async fn wait(&self, task: &TaskId) -> Result<Exit, RuntimeError> {
         let version = &self.exec_transport.version;
-        let mut exit = container::wait_for_exit(version, &container_name(task)).await?;
+        let (mut exit, was_away) = container::wait_for_exit(version, &container_name(task)).await?;
+        if was_away
+            && !exit.engine_stopped
+            && let Ok(found) = version.inspect(&container_name(task)).await
+        {
+            unseen_exits::mark_exits(
+                &self.api,
+                self.engine,
+                vec![(&found.id.unwrap_or_default(), &mut exit)],
+            )
+            .await;
+        }
         exit.engine_stopped &= !self.engine.keeps_containers;
         if !self.known(task).is_some_and(|known| known.is_killed) {
             let inspect = || async {
