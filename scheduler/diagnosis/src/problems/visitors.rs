@@ -70,7 +70,27 @@ fn has_lost_a_machine(state: &State, agents: &ObservedConditions, group: &GroupI
     })
 }
 
-/// There is none if the loss of a machine explains the errors better.
+/// Returns when an app last got other tasks. A restart, as in a rebalance, is nothing that a rollback would undo.
+fn last_change(state: &State, entry: &AppEntry) -> Timestamp {
+    let same =
+        entry.versions.iter().rev().take_while(|app| state.definition_to_restore(entry, app).is_none());
+    same.last().unwrap_or(&entry.app).config_version()
+}
+
+/// Whether a service with data that a change has left alone has not served since before the errors.
+fn has_lost_its_data(state: &State, group: &GroupId, change: Timestamp, since: Timestamp) -> bool {
+    let has_served = |task: &Arc<state::Task>| task.is_serving() && task.served_millis(since) > Some(0);
+    !group.is_root()
+        && state.apps_in(group.as_str()).any(|entry| {
+            let is_service = entry.unfinished_instances() > 0 && entry.app.schedule.is_none();
+            is_service
+                && entry.app.has_local_data()
+                && last_change(state, entry) < change
+                && !state.tasks_of(&entry.app.id).any(has_served)
+        })
+}
+
+/// There is none if the loss of a machine or a database explains the errors better.
 fn suspect<'s>(
     state: &'s State,
     agents: &ObservedConditions,
@@ -82,8 +102,12 @@ fn suspect<'s>(
     if has_lost_a_machine(state, agents, &group, since) {
         return None;
     }
-    let is_suspect = |version: Timestamp| version <= since && since.millis_since(version) <= SUSPECT_MILLIS;
-    let own = entry.app.config_version();
+    let is_suspect = |version: Timestamp| {
+        version <= since
+            && since.millis_since(version) <= SUSPECT_MILLIS
+            && !has_lost_its_data(state, &group, version, since)
+    };
+    let own = last_change(state, entry);
     match state.releases_of_group(&group).last().filter(|release| !group.is_root() && release.version >= own)
     {
         Some(release) => (is_suspect(release.version) && state.previous_release(&group, now).is_some())
@@ -118,7 +142,7 @@ pub fn rollbacks_for_visitors(
         match suspect(state, agents, entry, errors.since, now)? {
             Suspect::Release(group, release) => {
                 let changed =
-                    state.apps_below(group.as_str()).filter(|it| it.app.config_version() == release.version);
+                    state.apps_below(group.as_str()).filter(|it| last_change(state, it) == release.version);
                 let is_judged = release.returns_to.is_none() && is_judged(&Vec::from_iter(changed));
                 let target = state.previous_release(&group, now).filter(|_| is_judged)?;
                 let message = format!("Roll back to release {}: {message}", target.number);
@@ -127,7 +151,7 @@ pub fn rollbacks_for_visitors(
             }
             Suspect::Change => {
                 let is_return =
-                    entry.inputs_of(entry.app.config_version()).is_some_and(|inputs| inputs.is_restored);
+                    entry.inputs_of(last_change(state, entry)).is_some_and(|inputs| inputs.is_restored);
                 let target =
                     state.rollback_target(entry, now).filter(|_| !is_return && is_judged(&[entry]))?;
                 let mut earlier = state.definition_to_restore(entry, entry.versions.get(target)?)?;
@@ -164,6 +188,29 @@ mod tests {
     use state::testing::cluster::{TestState, app};
 
     use super::*;
+
+    #[test]
+    fn neither_a_restart_nor_a_database_that_is_down_is_a_reason_to_roll_back() {
+        let is_blamed = |test: &TestState| {
+            let now = Timestamp::from_millis(test.at + 1);
+            suspect(&test.state, &ObservedConditions::default(), test.entry("/shop/web"), now, now).is_some()
+        };
+        let mut test = TestState::new(0);
+        let release = |test: &mut TestState, cmd| {
+            test.advance(1_000);
+            test.settle(vec![app("/shop/web", json!({"cmd": cmd}))]);
+            is_blamed(test)
+        };
+        assert!(!release(&mut test, "first") && release(&mut test, "second"));
+        test.advance(2 * SUSPECT_MILLIS);
+        let restart =
+            Deploy { restart: vec![test.entry("/shop/web").app.id.clone()], ..test.change(Vec::new()) };
+        assert!(matches!(test.run(Command::Deploy(restart)), state::Outcome::Deployed { .. }));
+        assert!(!is_blamed(&test));
+        test.complete_all();
+        test.settle(vec![state::testing::cluster::resident(json!({"id": "/shop/db"}))]);
+        assert!(!release(&mut test, "third"));
+    }
 
     #[test]
     fn a_lost_machine_explains_errors_also_after_its_tasks_were_replaced() {
