@@ -5,6 +5,7 @@
 # The secret CLUSTERCTL_CONTEXT, in two environments:
 #   production (limit it to main)     clusterctl context share deploy --name ci --group /shop --via ADDRESS
 #   preview                           clusterctl context share deploy --name previews --group '/shop-pr-*' --via ADDRESS
+# Production's variables are in the cluster (clusterctl compose env). A preview gets the secret PREVIEW_ENV, if you set it, as its .env.
 # If ADDRESS is ssh://USER@HOST, also the secrets SSH_KEY and SSH_KNOWN_HOSTS. The account needs no sudo.
 name: deploy
 
@@ -59,7 +60,11 @@ jobs:
         run: clusterctl compose -p shop up --build --message="$(git log -1 --format=%s)"
       - name: Deploy the preview
         if: github.event_name == 'pull_request' && github.event.action != 'closed'
-        run: clusterctl compose -p "$PREVIEW" up --build --expires 3d -o json | jq -r '.urls[]' >> "$GITHUB_STEP_SUMMARY"
+        env:
+          PREVIEW_ENV: ${{ secrets.PREVIEW_ENV }}
+        run: |
+          [ -z "$PREVIEW_ENV" ] || printf '%s\n' "$PREVIEW_ENV" > .env
+          clusterctl compose -p "$PREVIEW" up --build --expires 3d -o json | jq -r '.urls[]' >> "$GITHUB_STEP_SUMMARY"
       - name: Remove the preview
         if: github.event.action == 'closed'
         run: clusterctl compose -p "$PREVIEW" down --volumes
