@@ -105,8 +105,12 @@ pub async fn run_many(
     let mut agents = JoinSet::new();
     for number in 1..=count {
         let options = options_of_agent(&options, number);
+        // In a cell, each agent would otherwise list thousands of the others' copies for every snapshot.
+        let own = options.hostname.as_ref().filter(|_| options.hollow.ingresses.is_some());
+        let volumes =
+            own.map_or_else(|| options.data_dir.clone(), |host| options.data_dir.join("volumes").join(host));
         let (disk, identity) =
-            DataDir::shared(&options.data_dir, sandboxes.clone(), identities.clone(), number);
+            DataDir::shared(&options.data_dir, &volumes, sandboxes.clone(), identities.clone(), number);
         let (shared, stop) = (shared.clone(), stop.clone());
         agents.spawn(async move {
             let registry = RuntimeRegistry::detect(&options, "", disk.root()).await;

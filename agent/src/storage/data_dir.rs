@@ -103,12 +103,13 @@ impl DataDir {
     /// The data directory of one of several hollow agents; `identities` has locked `root`.
     pub(crate) fn shared(
         root: &Path,
+        volumes_dir: &Path,
         sandboxes: Sandboxes,
         identities: Arc<HollowIdentities>,
         number: u32,
     ) -> (Self, AgentIdentity) {
         let identity = identities.identity(number);
-        let (volumes, access) = (Volumes::new(root), DirAccess::Shared { identities, number });
+        let (volumes, access) = (Volumes::new(volumes_dir), DirAccess::Shared { identities, number });
         let users = TaskUsers::new(root, identity.data_dir_id);
         (Self { root: root.to_owned(), sandboxes, volumes, users, access }, identity)
     }

@@ -22,6 +22,8 @@ const BATCH: usize = 32;
 /// If this many datagrams have come within twice the pause, which takes 20,000 a second, the thread pauses for a fuller batch.
 const BUSY_BATCH: usize = 4;
 const GATHER_PAUSE: Duration = Duration::from_micros(100);
+/// A busy thread polls only before one of so many batches, to learn of its end.
+const BATCHES_PER_POLL: u8 = 16;
 
 /// Longest datagram that is received whole. Queries are much shorter, and of a longer one the rest is no
 /// valid message.
@@ -136,6 +138,7 @@ pub(crate) struct ReceivedDatagrams {
     sizes: Vec<usize>,
     /// When the thread was last ready for datagrams.
     ready_at: Instant,
+    unpolled: u8,
 }
 
 impl ReceivedDatagrams {
@@ -145,6 +148,7 @@ impl ReceivedDatagrams {
             peers: vec![Peer::empty(); BATCH],
             sizes: Vec::with_capacity(BATCH),
             ready_at: Instant::now(),
+            unpolled: 0,
         }
     }
 
@@ -190,6 +194,12 @@ impl ReceivedDatagrams {
             std::thread::sleep(GATHER_PAUSE);
         }
         self.ready_at = Instant::now();
+    }
+
+    /// Whether the next batch is received without a [`wait`].
+    pub(crate) fn skips_wait(&mut self) -> bool {
+        self.unpolled = (self.unpolled + 1) % BATCHES_PER_POLL;
+        self.unpolled > 0 && self.sizes.len() >= BUSY_BATCH
     }
 
     /// Whether further datagrams may wait, since the last call has received as many as it could.

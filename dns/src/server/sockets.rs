@@ -279,7 +279,7 @@ impl<H: Handler> UdpServer<H> {
 
     fn run(self: Arc<Self>, end: &PipeReader) {
         let (mut received, mut thread) = (ReceivedDatagrams::new(), UdpThread::new(self.clone()));
-        while datagrams::wait(&self.socket, end, thread.deferred.is_empty()) {
+        while received.skips_wait() || datagrams::wait(&self.socket, end, thread.deferred.is_empty()) {
             match received.receive(&self.socket) {
                 Ok(()) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}

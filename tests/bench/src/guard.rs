@@ -3,15 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::process::Command;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::compare::{self, EQUAL_SHARE};
 use crate::median;
 
 /// The benchmarks with their options, and how many figures each reports.
-const GUARDED: [(&str, usize); 11] = [
+const GUARDED: [(&str, usize); 12] = [
     ("million --steady 1", 3),
     ("writes --no-etcd --clients 64 --seconds 4 --rounds 1", 1),
     ("processes", 2),
@@ -23,7 +24,10 @@ const GUARDED: [(&str, usize); 11] = [
     ("protection --rounds 5", 3),
     ("spread", 2),
     ("transfer --rounds 3", 1),
+    (SHARES, 7),
 ];
+/// It runs the planner inside the benchmark's own program, and in virtual time, so one round is enough.
+const SHARES: &str = "shares --patience 1000";
 /// Begins a line of output with a [`Figure`].
 const MARK: &str = "figure: ";
 /// Set for the benchmarks that are to print such lines.
@@ -32,7 +36,7 @@ const IS_GUARDED: &str = "GANTRY_BENCH_GUARDED";
 /// Options of `cargo xtask bench guard`.
 #[derive(clap::Args)]
 pub struct GuardArgs {
-    /// Directory with the `clusterctl` of the last release.
+    /// Directory with the `clusterctl` of the last release, and for `shares` its `bench`.
     #[arg(value_name = "OLD-PROGRAMS")]
     old: PathBuf,
     /// Number of runs of each build. With fewer than five, noise can pass for a loss.
@@ -41,6 +45,9 @@ pub struct GuardArgs {
     /// Run only these benchmarks.
     #[arg(long, value_delimiter = ',', value_parser = GUARDED.map(|(line, _)| name_of(line)))]
     only: Vec<String>,
+    /// Directory with the trace for `shares`, which is left out without one.
+    #[arg(long, required_if_eq("only", "shares"))]
+    trace: Option<PathBuf>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -65,6 +72,22 @@ fn report(figure: Figure, value: f64) {
     }
 }
 
+/// Reads the figures behind the goals of `shares` from its tables, since the program of 0.5 marks none.
+fn of_shares(text: &str) -> Vec<(Figure, f64)> {
+    let cell = |row: &str, column: usize, what: &str| {
+        let mut words = row.split_whitespace();
+        let name = format!("{}, {what}", words.next()?);
+        Some((Figure { name, is_cost: false }, words.nth(column)?.parse().ok()?))
+    };
+    let cells = [("guarantees", 4, "CPUs %"), ("guarantees", 5, "GPUs %"), ("best-effort", 1, "CPU hours")];
+    let named = cells.into_iter().filter_map(|(name, column, what)| {
+        cell(text.lines().find(|row| row.starts_with(name))?, column, what)
+    });
+    let groups =
+        text.lines().skip_while(|row| !row.starts_with("group ")).filter_map(|row| cell(row, 1, "share %"));
+    named.chain(groups).collect()
+}
+
 fn name_of(line: &str) -> &str {
     line.split(' ').next().unwrap_or(line)
 }
@@ -85,18 +108,37 @@ pub fn run(options: &GuardArgs) -> anyhow::Result<()> {
         if !options.only.is_empty() && !options.only.iter().any(|name| name == bench) {
             continue;
         }
+        let runs = match (line == SHARES, &options.trace) {
+            (false, _) => compare::in_turn(&options.old, options.rounds)?,
+            (true, Some(_)) => Vec::from_iter(
+                [options.old.join("bench"), std::env::current_exe()?]
+                    .map(Command::new)
+                    .into_iter()
+                    .enumerate(),
+            ),
+            (true, None) => {
+                println!("{bench:10} is left out: it needs --trace");
+                continue;
+            }
+        };
         let mut figures = BTreeMap::<Figure, [Vec<f64>; 2]>::new();
-        for (build, mut command) in compare::in_turn(&options.old, options.rounds)? {
-            let text =
-                String::from_utf8(command.args(line.split(' ')).env(IS_GUARDED, "1").output()?.stdout)?;
-            let reported = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix(MARK)));
+        for (build, mut command) in runs {
+            command
+                .args(line.split(' '))
+                .args(options.trace.iter().filter(|_| line == SHARES))
+                .env(IS_GUARDED, "1");
+            let text = String::from_utf8(
+                command.output().with_context(|| format!("cannot run {command:?}"))?.stdout,
+            )?;
+            let marked = text.lines().filter_map(|line| line.strip_prefix(MARK)).map(serde_json::from_str);
+            let reported =
+                if line == SHARES { of_shares(&text) } else { marked.collect::<Result<_, _>>()? };
             ensure!(
                 reported.len() == count,
                 "`{line}` has not come to its end with the {} build:\n{text}",
                 compare::BUILDS[build]
             );
-            for json in reported {
-                let (figure, value) = serde_json::from_str(json)?;
+            for (figure, value) in reported {
                 figures.entry(figure).or_default()[build].push(value);
             }
         }

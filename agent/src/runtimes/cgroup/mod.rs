@@ -169,6 +169,13 @@ impl Cgroup {
     /// Opens the group's directory in the hierarchy of v2. Beside those of v1 there is one if systemd or an administrator
     /// has mounted it.
     fn open_unified(&self) -> io::Result<fs::File> {
+        let directory = self.directory("unified");
+        // With the first and the last of its directories, it has all.
+        if self.exists()
+            && let Ok(group) = fs::File::open(&directory)
+        {
+            return Ok(group);
+        }
         if self.version == CgroupVersion::V1 {
             let hierarchy = Path::new(ROOT).join("unified");
             fs::metadata(&hierarchy).map_err(|error| named(&hierarchy, error))?;
@@ -176,7 +183,6 @@ impl Cgroup {
         // Creates the group in all hierarchies: if systemd finds it in the hierarchy of v2, it does not create it in its own
         // hierarchy of v1.
         self.make_directories()?;
-        let directory = self.directory("unified");
         fs::File::open(&directory).map_err(|error| named(&directory, error))
     }
 

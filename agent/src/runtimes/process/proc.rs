@@ -70,7 +70,10 @@ pub(crate) fn own_process_and_parent() -> io::Result<(ProcessRef, ProcessRef)> {
 }
 
 fn stat(pid: i32) -> Option<ProcessStat> {
-    parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+    // Its 52 numbers fit, and come in one read. `read_to_string` takes seven calls for a file without a size.
+    let mut line = [0; 2048];
+    let length = io::Read::read(&mut fs::File::open(format!("/proc/{pid}/stat")).ok()?, &mut line).ok()?;
+    parse_stat(&String::from_utf8_lossy(&line[..length]))
 }
 
 /// Parses `/proc/PID/stat`. The second field is the program's name in brackets, which may contain any

@@ -2,24 +2,26 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use state::{Command, MirrorStep, Outcome, VolumeCommand, VolumeStep};
 use system::clock;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 use transfer::TransferResult;
 
 use super::backups::{lost_cluster, steps};
-use super::reconciler::{Action, Observed, Reconciler, Slot};
+use super::reconciler::{Action, Observed, Plan, Reconciler, Slot};
 use super::served::{ServedTransfer, refused};
 use super::{moves, set_aside, snapshots};
 use crate::context::MasterContext;
 
 /// Longest time between two steps of the reconciler.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// After a step, ends of actions gather for this many times as long, up to [`INTERVAL`].
+const PAUSE_FACTOR: u32 = 10;
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
@@ -35,17 +37,15 @@ async fn run_term(cluster: &Arc<MasterContext>) {
     let (mut reconciler, mut tasks) = (Reconciler::default(), JoinSet::new());
     let (mut running, mut slots) = (BTreeMap::<Slot, AbortHandle>::new(), HashMap::new());
     loop {
-        // The state comes second, so that it names every new copy in the inventories.
-        let inventories = cluster.volumes.inventories();
-        let observed = Observed {
-            state: &cluster.state(),
-            agents: &cluster.observed_conditions(),
-            inventories: &inventories,
-            now: clock::now(),
+        // A step that looks at thousands of volumes would hold up the heartbeats of agents.
+        let context = cluster.clone();
+        let stepping = system::tasks::spawn_blocking(move || (step(&mut reconciler, &context), reconciler));
+        let (plan, duration);
+        ((plan, duration), reconciler) = match stepping.await.map_err(|error| error.try_into_panic()) {
+            Ok(stepped) => stepped,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(Err(_runtime_ends)) => return,
         };
-        let plan =
-            reconciler.step(observed, |id| cluster.volumes.sent_bytes(id).is_some(), fastrand::u64(..));
-        plan.set_aside.inspect(|copies| set_aside::publish(cluster, copies));
         plan.findings.into_iter().for_each(|findings| cluster.volumes.findings.store(Arc::new(findings)));
         plan.failovers
             .into_iter()
@@ -59,6 +59,7 @@ async fn run_term(cluster: &Arc<MasterContext>) {
             slots.insert(task.id(), slot.clone());
             running.insert(slot, task);
         }
+        sleep((duration * PAUSE_FACTOR).min(INTERVAL)).await;
         let mut ended = tokio::select! {
             Some(ended) = tasks.join_next_with_id() => Some(ended),
             _either = timeout(INTERVAL, cluster.volumes.changed.notified()) => None,
@@ -71,6 +72,21 @@ async fn run_term(cluster: &Arc<MasterContext>) {
             }
         }
     }
+}
+
+/// Returns the next plan, and how long it has taken.
+fn step(reconciler: &mut Reconciler, cluster: &MasterContext) -> (Plan, Duration) {
+    // The state comes second, so that it names every new copy in the inventories.
+    let (begun, inventories) = (Instant::now(), cluster.volumes.inventories());
+    let observed = Observed {
+        state: &cluster.state(),
+        agents: &cluster.observed_conditions(),
+        inventories: &inventories,
+        now: clock::now(),
+    };
+    let plan = reconciler.step(observed, |id| cluster.volumes.sent_bytes(id).is_some(), fastrand::u64(..));
+    plan.set_aside.iter().for_each(|copies| set_aside::publish(cluster, copies));
+    (plan, begun.elapsed())
 }
 
 async fn carry_out(cluster: Arc<MasterContext>, action: Action) -> Result<(), String> {

@@ -63,7 +63,7 @@ pub(super) async fn fill(cluster: &CellCluster, client: &MasterClient, agents: u
     })
     .await?;
     for volume in client.get::<VolumeList>("/v1/volumes").await?.volumes {
-        crate::mirror::idle::write_data(&cluster.dir.join("agents"), &volume)?;
+        crate::mirror::idle::write_data(&cluster.dir.join("agents/volumes").join(&volume.host), &volume)?;
         let path = format!("/v1/volumes/{}/mirror?everySeconds={MIRROR_SECONDS}", volume.task_id);
         client.execute(Method::PUT, &path, None).await?;
     }

@@ -132,7 +132,7 @@ fn tags_in(mut bits: u128) -> impl Iterator<Item = u8> {
 /// Writes the fields that differ from their defaults, in the order of their tags.
 fn write(app: &App, out: &mut Vec<u8>) -> Result<(), Error> {
     let usual = &*USUAL;
-    for tag in tags_in(app.set_tags() | 1 << ID | 1 << VERSION | 1 << VERSION_INFO) {
+    for tag in tags_in(app.set_tags_after(0) | 1 << ID | 1 << VERSION | 1 << VERSION_INFO) {
         match tag {
             ID if app.id != usual.id => plain::put(&(tag, &app.id), out)?,
             VERSION if app.version != usual.version => plain::put(&(tag, app.version), out)?,
@@ -150,13 +150,13 @@ fn write(app: &App, out: &mut Vec<u8>) -> Result<(), Error> {
 impl App {
     /// Whether a field is set that masters of 0.3.0 cannot store.
     pub fn has_fields_after_0_3(&self) -> bool {
-        self.stored_bytes_after(LAST_TAG_OF_0_3) > 0 || self.has_check_without_shell()
+        self.set_tags_after(LAST_TAG_OF_0_3) != 0 || self.has_check_without_shell()
     }
 
     /// Whether it sets a field that 0.4 does not know.
     pub fn has_fields_after_0_4(&self) -> bool {
         const LAST_TAG_OF_0_4: u8 = 55;
-        self.stored_bytes_after(LAST_TAG_OF_0_4) > 0
+        self.set_tags_after(LAST_TAG_OF_0_4) != 0
             || self.has_pod_sidecars()
             || self.per_agent && self.has_persistent_volumes()
             || self.shared_volumes.iter().any(|mount| mount.per_instance)
@@ -174,9 +174,7 @@ impl App {
     /// Returns the size of the fields with higher tags than `last` in the binary form.
     pub(super) fn stored_bytes_after(&self, last: u8) -> usize {
         let mut bytes = Vec::new();
-        let written = tags_in(self.set_tags())
-            .filter(|tag| *tag > last)
-            .try_for_each(|tag| self.put_field(tag, &mut bytes));
+        let written = tags_in(self.set_tags_after(last)).try_for_each(|tag| self.put_field(tag, &mut bytes));
         written.map_or(0, |()| bytes.len())
     }
 }

@@ -109,10 +109,10 @@ macro_rules! app_fields {
                 last
             };
 
-            /// Returns a bit for the tag of each row whose field differs from its default.
-            pub(super) fn set_tags(&self) -> u128 {
+            /// Returns a bit for each tag above `last` whose field differs from its default.
+            pub(super) fn set_tags_after(&self, last: u8) -> u128 {
                 let usual = &*USUAL;
-                $(u128::from(self.$field != usual.$field) << $tag)|*
+                $(u128::from($tag > last && self.$field != usual.$field) << $tag)|*
             }
 
             /// Appends the field with this tag to the binary form, if a row has the tag.

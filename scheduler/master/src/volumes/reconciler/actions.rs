@@ -20,6 +20,10 @@ use super::mirror_plan::MirrorJob;
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// Snapshots that one agent takes at a time. They share its disk, which lengthens their pauses.
 const SNAPSHOTS_PER_AGENT: usize = 4;
+/// A snapshot begins with several handshakes, and thousands at once would starve the sessions of agents. So only this many run
+/// that have begun within [`OPENING_TIME`], beyond those that the intervals need in that time. Long ones then delay no other.
+const OPENING_SPARE: f64 = 8.0;
+const OPENING_TIME: Duration = Duration::from_secs(1);
 /// The first pause after a failed snapshot is the interval, up to this. It grows so much, since each attempt may freeze the tasks.
 const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(120);
 const SNAPSHOT_RETRY_FACTOR: u32 = 8;
@@ -149,6 +153,7 @@ pub(super) struct Work {
     due_at: Option<Duration>,
     not_before: Duration,
     is_running: bool,
+    started_at: Duration,
     /// The attempts that have failed since the last success, and why the last one has.
     pub(super) failures: u32,
     pub(super) failure: Option<String>,
@@ -180,7 +185,15 @@ impl Agenda {
         }
         self.work.insert(
             slot,
-            Work { action, due_at: Some(due_at), not_before, is_running: false, failures: 0, failure: None },
+            Work {
+                action,
+                due_at: Some(due_at),
+                not_before,
+                is_running: false,
+                started_at: Duration::ZERO,
+                failures: 0,
+                failure: None,
+            },
         );
     }
 
@@ -214,7 +227,12 @@ impl Agenda {
     /// Returns the actions that start now. Of an agent's snapshots, those come first that have waited longest.
     pub(super) fn start_due(&mut self, now: Duration) -> Vec<(Slot, Action)> {
         let (mut captures, mut due) = (BTreeMap::<AgentId, usize>::new(), Vec::new());
+        let mut openings = OPENING_SPARE;
         for (slot, work) in &mut self.work {
+            if let Action::Snapshot(job) = &work.action {
+                openings += OPENING_TIME.as_secs_f64() / f64::from(job.setting.policy.every_seconds);
+                openings -= f64::from(work.is_running && now < work.started_at + OPENING_TIME);
+            }
             if let Some(agent) = work.action.capturing_agent().filter(|_| work.is_running) {
                 *captures.entry(agent.clone()).or_default() += 1;
             } else if let Some(at) = work.due_at.map(|at| at.max(work.not_before)).filter(|at| *at <= now) {
@@ -226,12 +244,13 @@ impl Agenda {
         for (_, slot, work) in due {
             if let Some(agent) = work.action.capturing_agent() {
                 let count = captures.entry(agent.clone()).or_default();
-                if *count == SNAPSHOTS_PER_AGENT {
+                if *count == SNAPSHOTS_PER_AGENT || openings < 1.0 {
                     continue;
                 }
                 *count += 1;
+                openings -= 1.0;
             }
-            (work.is_running, work.due_at) = (true, None);
+            (work.is_running, work.due_at, work.started_at) = (true, None, now);
             started.push((slot.clone(), work.action.clone()));
         }
         started
@@ -244,5 +263,31 @@ impl Agenda {
             (work.is_running, work.failure) = (false, result.err());
             work.not_before = now + work.action.retry_pause(work.failures);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use state::{MirrorSetting, VolumeCopy};
+
+    use super::*;
+
+    #[test]
+    fn snapshots_that_are_due_together_begin_in_turn_and_within_their_interval() {
+        let (mut agenda, mut setting) = (Agenda::default(), MirrorSetting::default());
+        setting.policy.every_seconds = 64;
+        for name in (0..2048).map(|number| format!("/{number}")) {
+            let (key, target) =
+                (VolumeKey::first_of(&name), VolumeCopy { agent: AgentId::new(name), number: 1 });
+            let sources = [(key.clone(), target.clone())].into();
+            let job = MirrorJob { sources, target, setting: setting.clone(), standby: Vec::new() };
+            agenda.want(Slot::Snapshot(key), Action::Snapshot(job), Duration::ZERO);
+        }
+        let first = agenda.start_due(Duration::ZERO);
+        assert_eq!((first.len(), agenda.start_due(Duration::ZERO).len()), (40, 0));
+        agenda.finish(&first[0].0, Ok(()), Duration::ZERO);
+        assert_eq!(agenda.start_due(Duration::ZERO).len(), 1);
+        let later = (1..64).map(|second| agenda.start_due(Duration::from_secs(second)).len());
+        assert_eq!(later.sum::<usize>(), 2048 - 41, "although no other has ended");
     }
 }

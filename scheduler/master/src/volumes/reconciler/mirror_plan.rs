@@ -174,16 +174,12 @@ impl<'a> MirrorPlanner<'a> {
         });
         let usable =
             self.state.agents.values().filter(|agent| self.answers(&agent.id) && is_allowed(&agent.id));
+        let (fit, mib, replicas) = (set.fit(), set.expected_mib(), set.first().replicas());
         let best = usable.min_by_key(|agent| {
             let has_bad_disk = self.agents.machine(&agent.id).is_some_and(|machine| machine.disk.is_some());
-            let is_unfit = (set.check_fit(agent).is_err(), agent.spare_mib() < set.expected_mib());
+            let is_unfit = (fit(agent).is_err(), agent.spare_mib() < mib);
             // The blocks of an earlier copy need not be sent.
-            let is_new = set
-                .first()
-                .replicas()
-                .iter()
-                .flat_map(|replica| &replica.copy)
-                .all(|copy| copy.agent != agent.id);
+            let is_new = replicas.iter().flat_map(|replica| &replica.copy).all(|copy| copy.agent != agent.id);
             (
                 named != Some(&agent.id),
                 has_bad_disk,

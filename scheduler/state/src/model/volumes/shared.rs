@@ -23,7 +23,7 @@ impl VolumeClaim {
 
     /// Whether a task mounts this shared volume, and not an earlier one of the same name.
     pub fn is_mounted_by(&self, task: &Task) -> bool {
-        let mounts = |id: &str| task.app.shared_volume_ids().contains(id);
+        let mounts = |id: &str| task.app.mounts_volume(id);
         task.agent == self.agent && task.staged_at >= self.used_at && self.shared_id().is_some_and(mounts)
     }
 }
@@ -123,12 +123,13 @@ impl State {
         let check = |agent: &Agent| required.check(agent.view(), &counts, Allocated::Any);
         let agents = || self.agents.values().map(|agent| &**agent).filter(|agent| is_usable(agent));
         // Volumes reserve nothing, so by memory alone all those of one deployment would go to one agent.
-        let volumes = |agent: &Agent| self.volumes.values().filter(|claim| claim.agent == agent.id).count();
+        let mut volumes = std::collections::BTreeMap::<&AgentId, usize>::new();
+        self.volumes.values().for_each(|claim| *volumes.entry(&claim.agent).or_default() += 1);
         let suitable = agents().filter(|agent| check(agent).is_ok());
         let homes = Vec::from_iter(self.shared_machine(app).into_iter().chain(self.project_homes(app)));
         let distance = |agent: &Agent| homes.iter().position(|home| **home == agent.id).unwrap_or(usize::MAX);
         suitable
-            .min_by_key(|agent| (distance(agent), volumes(agent), Reverse(agent.free().mem_mib)))
+            .min_by_key(|agent| (distance(agent), volumes.get(&agent.id), Reverse(agent.free().mem_mib)))
             .ok_or_else(|| agents().filter_map(|agent| check(agent).err()).collect())
     }
 

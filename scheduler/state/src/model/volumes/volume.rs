@@ -229,9 +229,14 @@ impl Volume<'_> {
 
     /// Checks that the apps could run on an agent.
     pub fn check_fit(&self, agent: &Agent) -> Result<(), VolumeRefusal> {
-        let mut fits = self.claims.iter().filter_map(|claim| self.state.fit_of_claim(claim));
-        fits.try_for_each(|fit| fit(agent))
+        self.fit()(agent)
             .map_err(|reason| VolumeRefusal::DoesNotFit { host: agent.info.hostname.clone(), reason })
+    }
+
+    /// Prepares [`Self::check_fit`] for many agents.
+    pub fn fit(&self) -> impl Fn(&Agent) -> Result<(), crate::feasibility::Reason> + use<> {
+        let fits = Vec::from_iter(self.claims.iter().filter_map(|claim| self.state.fit_of_claim(claim)));
+        move |agent| fits.iter().try_for_each(|fit| fit(agent))
     }
 
     /// Checks that every task that may run on the machine stops by itself when that is cut off.
