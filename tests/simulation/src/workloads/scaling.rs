@@ -114,7 +114,11 @@ impl Scaling {
 
     fn apply(&mut self, world: &mut World<'_>, decision: ScaleDecision) -> Checked {
         let deployment = world.change(Vec::new()).id;
-        world.run(Command::Autoscale { id: deployment, app: id(APP), decision })?;
+        let is_stale = world.state().apps[APP].app.version != decision.replaces;
+        let outcome = world.run(Command::Autoscale { id: deployment, app: id(APP), decision })?;
+        require(!is_stale || !matches!(outcome, Outcome::Deployed { .. }), "I54", || {
+            format!("{decision:?} is applied to a later version of the app")
+        })?;
         let (app, [min, max]) = (world.state().apps[APP].app.clone(), self.bounds);
         require(
             (min..=max).contains(&app.instances) && app.cmd == Some(format!("serve {}", self.release)),
