@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use base::ids::{DeploymentId, GroupId};
 use base::time::Timestamp;
+use spec::task::volumes::VolumeKey;
 use state::agent_condition::ObservedConditions;
 use state::{
     AppEntry, Deploy, GroupDeploy, GroupRelease, GroupRequest, Presence, PutApp, ReleaseNote, ReleaseParts,
@@ -14,6 +15,7 @@ use state::{
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
 use crate::measured::load_history::LoadHistory;
 use crate::measured::visitor_errors::{FailingRoutes, VisitorErrors};
+use crate::measured::volume_copies::VolumeFinding;
 use crate::reasons::ProblemReason;
 
 /// Errors that begin this soon after a release are put down to it. Its tasks have to start, and a visitor has to come.
@@ -31,7 +33,7 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             |entry: &&_| AppEntry::unfinished_instances(entry) > 0 && view.state.maintenance_of(id).is_none();
         let entry = view.state.app(id).map(|entry| &**entry).filter(is_open)?;
         let (percent, since) = (errors.percent, errors.since);
-        let reason = match suspect(view.state, view.agents, entry, since, view.now) {
+        let reason = match suspect(view.state, view.agents, view.volume_findings, entry, since, view.now) {
             Some(Suspect::Release(group, release)) => {
                 let change = format!("release {}", release.number);
                 ProblemReason::ErrorsSinceChange { percent, change, target: group.to_string() }
@@ -94,12 +96,17 @@ fn has_lost_its_data(state: &State, group: &GroupId, change: Timestamp, since: T
 fn suspect<'s>(
     state: &'s State,
     agents: &ObservedConditions,
+    findings: &[(VolumeKey, VolumeFinding)],
     entry: &AppEntry,
     since: Timestamp,
     now: Timestamp,
 ) -> Option<Suspect<'s>> {
     let group = GroupId::of_app(&entry.app.id);
-    if has_lost_a_machine(state, agents, &group, since) {
+    let is_missing = |(key, finding): &(VolumeKey, _)| {
+        *finding == VolumeFinding::Missing
+            && if group.is_root() { key.owner_id() == entry.app.id.as_str() } else { key.is_in(&group) }
+    };
+    if has_lost_a_machine(state, agents, &group, since) || findings.iter().any(is_missing) {
         return None;
     }
     let is_suspect = |version: Timestamp| {
@@ -121,6 +128,7 @@ fn suspect<'s>(
 pub fn rollbacks_for_visitors(
     state: &State,
     agents: &ObservedConditions,
+    findings: &[(VolumeKey, VolumeFinding)],
     failing: &FailingRoutes,
     now: Timestamp,
     new_id: impl Fn() -> DeploymentId,
@@ -139,7 +147,7 @@ pub fn rollbacks_for_visitors(
     };
     let rollback = |entry: &Arc<AppEntry>, errors: &VisitorErrors| {
         let message = format!("{}% of the requests to {} got an error", errors.percent, entry.app.id);
-        match suspect(state, agents, entry, errors.since, now)? {
+        match suspect(state, agents, findings, entry, errors.since, now)? {
             Suspect::Release(group, release) => {
                 let changed =
                     state.apps_below(group.as_str()).filter(|it| last_change(state, it) == release.version);
@@ -191,10 +199,13 @@ mod tests {
 
     #[test]
     fn neither_a_restart_nor_a_database_that_is_down_is_a_reason_to_roll_back() {
-        let is_blamed = |test: &TestState| {
+        let is_blamed_with = |test: &TestState, findings: &[_]| {
             let now = Timestamp::from_millis(test.at + 1);
-            suspect(&test.state, &ObservedConditions::default(), test.entry("/shop/web"), now, now).is_some()
+            suspect(&test.state, &ObservedConditions::default(), findings, test.entry("/shop/web"), now, now)
+                .is_some()
         };
+        let is_blamed = |test: &TestState| is_blamed_with(test, &[]);
+        let missing = |app| [(VolumeKey::first_of(app), VolumeFinding::Missing)];
         let mut test = TestState::new(0);
         let release = |test: &mut TestState, cmd| {
             test.advance(1_000);
@@ -202,6 +213,7 @@ mod tests {
             is_blamed(test)
         };
         assert!(!release(&mut test, "first") && release(&mut test, "second"));
+        assert!(!is_blamed_with(&test, &missing("/shop/db")) && is_blamed_with(&test, &missing("/blog/db")));
         test.advance(2 * SUSPECT_MILLIS);
         let restart =
             Deploy { restart: vec![test.entry("/shop/web").app.id.clone()], ..test.change(Vec::new()) };

@@ -83,7 +83,10 @@ async fn roll_back(cluster: &MasterContext) {
         return;
     }
     let (state, agents) = (cluster.state(), cluster.observed_conditions());
-    for change in rollbacks_for_visitors(&state, &agents, &failing, now(), || DeploymentId(Uuid::new_v4())) {
+    let findings = cluster.volumes.findings.load_full();
+    for change in
+        rollbacks_for_visitors(&state, &agents, &findings, &failing, now(), || DeploymentId(Uuid::new_v4()))
+    {
         let reason = change.release.as_ref().map(|release| release.note.message.clone());
         match cluster.propose(Command::Group(state::GroupCommand::Deploy(Box::new(change)))).await {
             Ok(Outcome::Deployed { .. }) => info!(reason, "a release is rolled back"),
