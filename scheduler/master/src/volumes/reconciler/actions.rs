@@ -224,7 +224,7 @@ impl Agenda {
         others.iter().for_each(|slot| self.withdraw(slot));
     }
 
-    /// Returns the actions that start now. Of an agent's snapshots, those come first that have waited longest.
+    /// Returns the actions that start now. Of the snapshots, those come first that have waited longest.
     pub(super) fn start_due(&mut self, now: Duration) -> Vec<(Slot, Action)> {
         let (mut captures, mut due) = (BTreeMap::<AgentId, usize>::new(), Vec::new());
         let mut openings = OPENING_SPARE;

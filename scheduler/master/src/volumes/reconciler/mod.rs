@@ -281,11 +281,9 @@ impl Reconciler {
         if self.agenda.get(&slot).is_none_or(|known| known.action != pull || known.failures > 0) {
             self.agenda.want(slot, pull, Duration::ZERO);
         }
-        self.agenda.want(
-            Slot::Snapshot(name.clone()),
-            Action::Snapshot(job),
-            (uptime + every).saturating_sub(age),
-        );
+        // The snapshot that has been due for longest begins first.
+        let due_at = if is_urgent { Duration::ZERO } else { (uptime + every).saturating_sub(age) };
+        self.agenda.want(Slot::Snapshot(name.clone()), Action::Snapshot(job), due_at);
     }
 
     fn plan_transfers(&mut self, observed: Observed<'_>, is_served: impl Fn(u64) -> bool) {
