@@ -79,8 +79,6 @@ enum PatternPart {
 struct PathPattern {
     route: &'static Route,
     parts: Vec<PatternPart>,
-    /// The second segment, such as `apps`, if it is fixed. Its length alone rules out most paths.
-    resource: Option<&'static str>,
 }
 
 /// The paths in the order in which they are tried: that of the table, but those that end with any segments come last.
@@ -92,8 +90,7 @@ static PATTERNS: LazyLock<Vec<PathPattern>> = LazyLock::new(|| {
     let mut patterns = Vec::new();
     for route in all_routes() {
         for path in [route.path].iter().chain(route.aliases) {
-            let resource = segments(path).take_while(|segment| !segment.starts_with('{')).nth(1);
-            patterns.push(PathPattern { route, resource, parts: segments(path).map(part).collect() });
+            patterns.push(PathPattern { route, parts: segments(path).map(part).collect() });
         }
     }
     patterns.sort_by_key(|pattern| {
@@ -192,9 +189,7 @@ fn find_route(path: &str) -> Option<(&'static Route, Vec<String>)> {
     let segments: Vec<&str> = segments(&decoded).collect();
     // DC/OS has Marathon's API at this address, and its clients use it everywhere.
     let segments = segments.strip_prefix(&["service", "marathon"]).unwrap_or(&segments);
-    let mut possible =
-        PATTERNS.iter().filter(|it| it.resource.is_none_or(|name| segments.get(1) == Some(&name)));
-    let pattern = possible.find(|pattern| pattern.matches(segments, |_, _| {}))?;
+    let pattern = PATTERNS.iter().find(|pattern| pattern.matches(segments, |_, _| {}))?;
     let mut parameters = Vec::new();
     pattern.matches(segments, |kind, taken| {
         let joined = taken.join("/");
