@@ -16,6 +16,7 @@
 
 pub mod admission;
 pub mod assignments;
+mod bursts;
 mod connection;
 mod dispatch;
 pub mod failure_detector;
