@@ -117,6 +117,13 @@ fn agent_problems(
         && state.mirrored_on(&agent.id).is_empty();
     let conditions = conditions.filter_map(|(severity, cause, reason)| {
         let reason = match (cause, reason.clone()?) {
+            // A drain would wait for the run, which can neither finish nor save its work there.
+            (ProblemCause::SilentDisk, report)
+                if can_drain && agent.tasks.iter().any(|it| it.run().is_some()) =>
+            {
+                let advice = Advice::SwitchOff { command: SuggestedCommand::Off(named()), part: "the disk" };
+                ProblemReason::Machine { report, advice: Some(advice) }
+            }
             (ProblemCause::SilentDisk, report) if can_drain => {
                 ProblemReason::SilentDisk { report, command: SuggestedCommand::Drain(named()) }
             }

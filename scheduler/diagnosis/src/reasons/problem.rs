@@ -334,6 +334,7 @@ impl ProblemReason {
             Self::AfterShortage { reason, .. }
             | Self::TaskStays { reason, .. }
             | Self::Serving { reason, .. } => reason.commands(),
+            Self::Machine { advice: Some(advice), .. } => advice.commands(),
             Self::Wait(reason) => reason.commands(),
             _ => Vec::new(),
         }

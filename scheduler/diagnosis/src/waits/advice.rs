@@ -260,12 +260,13 @@ pub(super) fn for_held_task(state: &State, task: &Task, agents: &ObservedConditi
     if !task.can_move() {
         return Some(Advice::LookAtMachine { part, host: agent.info.hostname.clone() });
     }
+    let has_run = agent.tasks.iter().any(|it| it.run().is_some());
     let agent = NamedAgent::of(state, agent);
     let is_replaced = task.fills_instance()
         && !task.app.indexed
         && !task.is_migrating
         && state.app_of(&task.id).is_some_and(|entry| max_capacity(&entry.app) > entry.task_summary.total);
-    Some(match is_replaced {
+    Some(match is_replaced && !has_run {
         true => Advice::Drain { command: SuggestedCommand::Drain(agent), part },
         false => Advice::SwitchOff { command: SuggestedCommand::Off(agent), part },
     })

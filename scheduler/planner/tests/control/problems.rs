@@ -692,6 +692,22 @@ fn each_condition_that_keeps_tasks_away_says_what_to_do() {
 }
 
 #[test]
+fn a_machine_whose_dead_disk_holds_a_run_is_not_to_be_drained() {
+    let (mut test, run) = state::testing::cluster::TestState::with_gang(json!({}));
+    test.place_gang(&run, test.places(&run));
+    let mut cluster = TestCluster::new(0, 1);
+    cluster.state = test.state;
+    let agent = cluster.state.tasks.values().next().unwrap().agent.clone();
+    let machine =
+        MachineConditions { disk: Some("dead".to_owned()), is_disk_silent: true, ..Default::default() };
+    let conditions =
+        AgentConditions::from([(agent, Arc::new(AgentCondition { machine, ..Default::default() }))]);
+    let found = found_with(&cluster, false, &ObservedConditions::new(Arc::new(conditions), Duration::ZERO));
+    let reason = found.iter().find(|it| it.cause == ProblemCause::SilentDisk).unwrap().reason.to_string();
+    assert!(reason.contains("`clusterctl agents off ") && !reason.contains("drain"), "{reason}");
+}
+
+#[test]
 fn an_agent_without_limits_for_tasks_is_a_notice() {
     let cluster = TestCluster::new(1, 1);
     let agent = cluster.state.agents.keys().next().unwrap().clone();
