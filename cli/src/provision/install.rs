@@ -40,6 +40,8 @@ pub struct Wishes<'a> {
     pub ports: &'a MachineMasterArgs,
     pub options: &'a SshInstallArgs,
     pub host_dns: bool,
+    /// A machine that the leader may not have missed yet.
+    pub switched_off: Option<IpAddr>,
     /// Further options of their agents.
     pub agent: Vec<String>,
 }
@@ -80,6 +82,7 @@ pub fn init(client: &ClientArgs, args: &InitArgs) -> anyhow::Result<()> {
     // The agent is installed once the master works.
     let view = if first.facts.agent.is_some() { first.view()? } else { ClusterView::default() };
     let wishes = Wishes {
+        switched_off: None,
         masters: MASTERS,
         ip: args.ip,
         ports: &args.master,
@@ -119,6 +122,7 @@ pub fn join(client: &ClientArgs, args: &JoinArgs) -> anyhow::Result<()> {
         .context("there is no context to join: add one with `clusterctl context add NAME ssh://HOST`")?;
     let masters = if args.agent_only { 0 } else { MASTERS };
     let wishes = Wishes {
+        switched_off: None,
         masters,
         ip: args.ip,
         ports: &args.master,
@@ -295,6 +299,7 @@ impl Installation<'_> {
     /// Returns the cluster as it will be.
     fn nodes<'m>(&'m self, members: &[Member<'m>]) -> Vec<Node<'m>> {
         let mut nodes = check::nodes(&self.view, self.machines, self.others);
+        nodes.retain(|node| node.machine.is_some() || Some(node.ip) != self.wishes.switched_off);
         for Member { machine, ip, has_master } in members {
             let of_master = [self.wishes.ports.rpc_port, self.http_port(), self.wishes.ports.dns_port];
             let is_new = *has_master && machine.facts.master.is_none();

@@ -103,6 +103,7 @@ pub fn replace(
         ports: &ports,
         options,
         host_dns: false,
+        switched_off: old.ip.parse().ok().filter(|_| removal.is_off),
         agent: attributes.into_iter().chain(role).collect(),
     };
     let mut members = addresses_in(context);
