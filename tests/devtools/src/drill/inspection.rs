@@ -28,7 +28,9 @@ impl Witnesses<'_> {
             return found;
         }
         let mut lacks = |text: String| found.push(Finding(Rule::Settling, text));
-        for (pattern, count) in [("clusterctl master", 3), ("/word2vec", 6), ("/bin/sh /shop worker", 1)] {
+        for (pattern, count) in
+            [("clusterctl master", 3), ("/word2vec", 6), ("python3 -u /shop.py worker", 1)]
+        {
             let script = format!("pgrep -cf '^[^ ]*{pattern}'");
             // The laptop sees the processes of all machines. A shell's child has its name for a moment, so more prove nothing.
             let running = self.laptop.ask(&script).map_or(0, |count| count.trim().parse().unwrap_or(0));
@@ -72,7 +74,7 @@ impl Witnesses<'_> {
 
     /// Tries the passwords of the `possible` releases, the `latest` one, and a wrong one.
     pub fn live(&self, possible: &[Release], latest: u32) -> anyhow::Result<Live> {
-        let answers = self.laptop.ask("for _ in 1 2 3 4 5 6 7 8; do visit '/?parts' -f -w ''; echo; done")?;
+        let answers = self.laptop.ask("for _ in 1 2 3 4 5 6 7 8; do visit /versions -f -w ''; echo; done")?;
         let opens =
             |version: &u32| self.laptop.ask(&format!("visit /admin -f -u ann:password-{version}")).is_ok();
         let versions = BTreeSet::from_iter(possible.iter().map(|it| it.password).chain([0, latest]));

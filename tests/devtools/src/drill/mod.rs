@@ -65,7 +65,7 @@ pub fn run(args: &DrillArgs) -> anyhow::Result<ExitCode> {
     let known = KnownFailure::all()?;
     let plans = args.plans(seed, &known);
     let old = plans.iter().any(is_upgrade).then(last_release).transpose()?;
-    let postgres = debian::system("postgresql,busybox-static,systemd")?;
+    let postgres = debian::system("postgresql,busybox-static,systemd,python3-psycopg2")?;
     let [built, word2vec] =
         ["clusterctl", "word2vec"].map(|name| cargo::programs_dir(Profile::Dev).join(name));
     let Some(home) = namespace::current_scratch() else {

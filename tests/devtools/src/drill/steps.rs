@@ -84,8 +84,8 @@ const PROTECTED: Line = line(
     Effect::None,
 );
 const SCHEDULE: Line = line(
-    "clusterctl compose -f compose.yaml -f reports.yaml up && \
-     timeout 150 sh -c 'until clusterctl compose ps | grep \"last run succeeded\"; do sleep 5; done'",
+    "clusterctl compose -f compose.yaml -f compose.override.yaml -f reports.yaml up && \
+     timeout 150 sh -c 'until clusterctl compose ps | grep \"ticker.*last run succeeded\"; do sleep 5; done'",
     Effect::None,
 );
 const RESUME: Line = line(
@@ -102,7 +102,7 @@ const OWN_KEY: Line =
 pub(super) const BACKUP: Line = line("clusterctl backups run", Effect::Backup);
 const RESTORE: Line = line("sleep 5; clusterctl backups restore /shop", Effect::Restore);
 const REHEARSE: Line = line("rehearse {spare}", Effect::Machines);
-const DOWN: Line = Line { proof: "! visit '/?parts' -f", ..line("clusterctl compose down", Effect::Down) };
+const DOWN: Line = Line { proof: "! visit /versions -f", ..line("clusterctl compose down", Effect::Down) };
 const REOPEN: Line = line("clusterctl compose up", Effect::Up);
 const MOVE: Line =
     on_machines("clusterctl volumes move /shop/data --to {not-db}", "! machine {db} run 'pgrep postgres'");

@@ -34,7 +34,7 @@ impl<'a> Team<'a> {
     pub fn install(witnesses: &'a Witnesses<'a>, program: &str, seed: u64) -> anyhow::Result<Self> {
         let act = |command: &str| witnesses.laptop.act(command).with_context(|| command.to_owned());
         act(&format!(
-            "rm -rf ~/.config/gantry key; ln -sf {program} ~/bin/clusterctl; echo FAILOVER={} >.env",
+            "rm -rf ~/.config/gantry key; ln -sf {program} ~/bin/clusterctl; printf '%s\\n' DB_PASSWORD=drill FAILOVER={} >.env",
             seed.is_multiple_of(2)
         ))?;
         for (index, name) in witnesses.laptop.machines.names.iter().enumerate() {
@@ -68,7 +68,7 @@ impl<'a> Team<'a> {
     }
 
     pub fn fill_spool(&self, is_filled: bool) -> anyhow::Result<()> {
-        let command = if is_filled { "cp /release" } else { "rm -f" };
+        let command = if is_filled { "cp /shop.py" } else { "rm -f" };
         let command = format!("clusterctl compose exec -T worker {command} /spool/mail");
         self.witnesses.laptop.act(&format!("{command} || {{ sleep 3; {command}; }}")).map(drop)
     }

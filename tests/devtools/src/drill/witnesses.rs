@@ -94,7 +94,7 @@ impl<'a> Witnesses<'a> {
 
     /// Returns the orders that the shop has.
     pub fn stored_orders(&self) -> anyhow::Result<BTreeSet<Timestamp>> {
-        Ok(self.laptop.ask("visit '/?orders' -f")?.lines().filter_map(|line| line.parse().ok()).collect())
+        Ok(self.laptop.ask("visit /orders -f")?.lines().filter_map(|line| line.parse().ok()).collect())
     }
 
     fn repeat(&self, pause_millis: u64, mut work: impl FnMut()) {
@@ -106,7 +106,7 @@ impl<'a> Witnesses<'a> {
 
     fn order(&self) {
         let sent = now();
-        let answer = self.laptop.ask(&format!("visit '/?{sent}'")).unwrap_or_default();
+        let answer = self.laptop.ask(&format!("visit /orders -d {sent}")).unwrap_or_default();
         self.laptop.log("visitors.log", &format!("{answer:?}"));
         let mut records = self.records();
         if answer == format!("{sent}\n200") {

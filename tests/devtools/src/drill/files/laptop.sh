@@ -12,7 +12,9 @@ chroot debian sh -ec "$(cat "$1/tests/devtools/src/suites/machine/image.sh")"
 docker import -c 'ENV PATH=/bin:/usr/lib/postgresql/15/bin' debian/root/image.tar postgres-and-busybox
 docker build -q -t postgres:15 postgres
 docker save -o postgres.tar postgres:15
-cp debian/bin/busybox shop/app
+chroot debian sh -ec "$(cat base.sh)" | docker import -c 'ENV PATH=/bin:/usr/bin' - debian:bookworm-slim
+cp -r "$1/examples/shop/app" "$1/examples/shop/compose.yaml" shop
+cp shop/app/shop.py .
 rm -r debian
 
 strip "$2" -o word2vec/word2vec

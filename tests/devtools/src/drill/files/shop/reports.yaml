@@ -1,6 +1,6 @@
 services:
-  report:
+  ticker:
     build: app
-    entrypoint: []
-    command: sh -c 'nc db 5432 </dev/null'
+    command: report
+    secrets: [db_password, key]
     x-schedule: {cron: "* * * * *", timezone: Europe/Berlin}
