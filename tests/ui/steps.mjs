@@ -472,7 +472,7 @@ async function answerLogs(page, nextFrames) {
   await page.route(LOG_STREAM, (route) => route.fulfill(answer(route)));
 }
 
-/** Returns a frame: length, number of the output, and payload, as in `pages/log_stream.rs`. */
+/** Returns a frame: length, number of the output, and payload, as in `streams/log_stream.rs`. */
 function logFrame(number, payload) {
   const head = Buffer.alloc(6);
   head.writeUInt32BE(Buffer.byteLength(payload));
@@ -509,7 +509,7 @@ export async function readLogs(page) {
   const last = [logFrame(1, outputOf('web.1')), logFrame(1, logText('2020-01-01T00:00:03.000Z third\n')), logFrame(1, 'f')];
   await answerLogs(page, (text) => (text ? last : answers.shift() ?? []));
   // Proxies refuse long addresses, so the outputs in it have no names.
-  await Promise.all([page.waitForRequest(/&from=7%2F31$/), page.goto('/ui/logs/shop/web')]);
+  await Promise.all([page.waitForRequest(/&from=7%2F31%2F0$/), page.goto('/ui/logs/shop/web')]);
   const words = async () => (await page.locator('.log pre div').allTextContents()).map((line) => line.trim().split(' ').at(-1));
   await until('the lines in order', async () => (await words()).join(' ') === 'first second error third');
   // Agents find it in the times, which are not shown.

@@ -24,6 +24,10 @@ pub(crate) fn of_agent(frame: &[u8]) {
 
 /// Reads a frame from a master as an agent does.
 pub(crate) fn of_master(frame: &[u8]) {
+    use spec::streams::log_stream::StreamFrame;
+    if let Ok(Some((number, log))) = StreamFrame::decode(&mut &frame[..frame.len().min(1 << 16)]) {
+        assert_eq!(StreamFrame::decode(&mut &log.encode(number)[..]), Ok(Some((number, log))));
+    }
     agent::fuzzing::master_message(frame);
 }
 

@@ -166,6 +166,7 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
         "/ui/events",
         "/ui/changes",
         "/ui/log-stream?app=/web&find=x&from=1/7",
+        "/v1/log-stream?group=/&app=/web&tail=1&from=1/7/2",
     ];
     let removals = [
         "/v2/apps/web",

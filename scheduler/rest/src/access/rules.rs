@@ -89,7 +89,7 @@ impl RoutePermission {
             format!("An administrator ({names})")
         };
         Err(ApiError::forbidden(format!(
-            "The access token '{}' {missing}. {helper} can create another one with `clusterctl token create ROLE`",
+            "The access token '{}' {missing}. {helper} can create another one with `clusterctl tokens create ROLE`",
             principal.name
         )))
     }
@@ -155,6 +155,7 @@ mod tests {
         ("/v2/groups/shop/web/apps", View, Deploy, VISIBLE, APP),
         ("/v2/groups/shop/versions", View, Deploy, VISIBLE, VISIBLE),
         ("/v2/groups/shop/versions/1", View, Deploy, VISIBLE, VISIBLE),
+        ("/v1/log-stream", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/log-search", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/log-shipping", View, Admin, CLUSTER, CLUSTER),
         ("/v1/logs/none", View, Deploy, VISIBLE, VISIBLE),

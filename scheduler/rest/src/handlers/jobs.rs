@@ -416,7 +416,7 @@ pub(super) fn run_id(job: &JobId, name: &str) -> ApiResult<RunId> {
 }
 
 /// Returns a run, active or ended. The job of an active run may have been removed.
-fn run_details(state: &State, id: &RunId, fields: FieldSet) -> ApiResult<RunDetails> {
+pub(crate) fn run_details(state: &State, id: &RunId, fields: FieldSet) -> ApiResult<RunDetails> {
     if let Some(run) = state.runs.get(id) {
         return Ok(active_run(state, run, fields));
     }

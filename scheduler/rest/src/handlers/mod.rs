@@ -20,6 +20,7 @@ pub(crate) mod ingress_settings;
 pub(crate) mod jobs;
 pub(crate) mod log_search;
 pub(crate) mod log_shipping;
+pub(crate) mod log_stream;
 pub(crate) mod logs;
 pub(crate) mod machines;
 pub(crate) mod masters;

@@ -8,7 +8,6 @@
 pub(crate) mod changes;
 pub(crate) mod definition;
 pub(crate) mod leader_data;
-pub(crate) mod log_stream;
 pub(crate) mod sign_in;
 pub(crate) mod usage;
 

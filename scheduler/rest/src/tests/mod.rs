@@ -20,6 +20,7 @@ mod jobs;
 mod leader_proxy;
 mod limits;
 mod load;
+mod log_stream;
 mod masters;
 mod memory;
 mod metrics;

@@ -201,7 +201,8 @@ function showLog(section) {
     if (kind !== 'd') return;
     // Position (8 bytes) and length (4) are before the data.
     const position = new DataView(frame.buffer, frame.byteOffset + 1).getBigUint64(0);
-    if (position > 0n) output.position = position;
+    if (position > 0n && position !== output.position) Object.assign(output, { position, beyond: 0 });
+    else output.beyond += frame.length - 13;
     const parts = (output.rest + output.decoder.decode(frame.subarray(13), { stream: true })).split('\n');
     output.rest = parts.pop();
     for (const part of parts) receiveTimed(output, part);
@@ -210,8 +211,8 @@ function showLog(section) {
   function address() {
     const url = new URL(section.dataset.log, location.origin);
     for (const { name, value } of [...choices, find]) if (value) url.searchParams.set(name, value);
-    for (const { checksum, position } of outputs.values()) {
-      if (position !== undefined) url.searchParams.append('from', `${checksum}/${position}`);
+    for (const { checksum, position, beyond } of outputs.values()) {
+      if (position !== undefined) url.searchParams.append('from', `${checksum}/${position}/${beyond}`);
     }
     return url;
   }

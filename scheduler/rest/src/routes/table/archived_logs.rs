@@ -1,10 +1,30 @@
-//! The routes that search and ship the agents' log archives.
+//! The routes that read the logs of several tasks, and search and ship the agents' archives.
 
 use super::*;
-use crate::handlers::{log_search, log_shipping};
+use crate::handlers::{log_search, log_shipping, log_stream};
 
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
+    Route::new(Tasks, "/v1/log-stream", VISIBLE, &[
+        read(LeaderBarrier, LogStream, "Sends the logs of several tasks in the order of their times, in the frames that the architecture describes.",
+            |call| Box::pin(log_stream::stream(call.api, call.request)))
+            .sends("application/octet-stream").query(&[
+                Field("app[]", Text, "An app. With `group`, only these of its apps."),
+                Field("group", Text, "A group."),
+                Field("task", Text, "A task, which may have ended."),
+                Field("agent", Text, "The agent of `task`, which saves asking all."),
+                Field("run", Text, "A run as `JOB/RUN`."),
+                CONTAINER,
+                Field("file", Choice(&["stdout", "stderr"]), "Only this output."),
+                Field("previous", Flag, "The tasks before the last restart."),
+                Field("tail", Integer, "Only so many of the last lines of each output."),
+                Field("since", Text, "A time, or seconds before now."),
+                Field("find", Text, "Only lines with this text."),
+                Field("follow", Flag, "Also send new lines and new tasks."),
+                Field("endedSince", Text, "Also the tasks of apps that have ended since this time."),
+                Field("from[]", Text, "Continue an output: `CHECKSUM/POSITION/BYTES`."),
+            ]),
+    ]),
     Route::new(Tasks, "/v1/log-search", VISIBLE, &[
         read(LeaderBarrier, Transfer, "Searches the log archives. Each line is JSON with `time`, `host`, `task`, `file` and `text`. One with `gap` says what is missing.",
             |call| Box::pin(log_search::search(call.api, call.request)))

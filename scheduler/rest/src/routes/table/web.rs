@@ -22,7 +22,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     Route::new(WebUi, "/ui/log-stream", VISIBLE, &[
         read(Leader, LogStream, "Sends the logs of all tasks of an app, or of one task.",
-            |call| Box::pin(pages::log_stream::stream(call.api, call.request))),
+            |call| Box::pin(crate::handlers::log_stream::for_page(call.api, call.request))),
     ]),
     Route::new(WebUi, "/ui/definition", VISIBLE, &[
         change("POST", Leader, Plan, &[], "Converts what was typed into an editor to strict JSON.",
