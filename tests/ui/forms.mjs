@@ -75,7 +75,7 @@ export const keepSecret = checked(async (page) => {
   const form = await fill(page, 'New secret', { Name: '../tokens-required', Value: 'first' });
   assert.equal(await form.getByLabel('Name').evaluate((field) => field.checkValidity()), false);
   await form.getByLabel('Name').fill('vault/KEY');
-  await form.getByText('clusterctl secret put vault/KEY').waitFor();
+  await form.getByText('clusterctl secrets put vault/KEY').waitFor();
   await checkBothThemes(page);
   await form.locator('[type=submit]').click();
   await send(row(page, 'vault/KEY'), 'Change', { Value: 'open "sesame"' });
@@ -146,7 +146,7 @@ export const setQuota = checked(async (page) => {
   const quotas = async () => (await rest('GET', '/v1/quotas/lab')).quotas.map(({ guarantee, maximum }) => [guarantee, maximum]);
   await page.goto('/ui/quotas');
   const form = await fill(page, 'New quota', { Group: '/lab', 'Guaranteed CPUs': '0.5', 'Maximum MiB': '2048' });
-  await form.getByText('clusterctl quota set /lab --guarantee-cpus 0.5 --max-mem 2048').waitFor();
+  await form.getByText('clusterctl quotas set /lab --guarantee-cpus 0.5 --max-mem 2048').waitFor();
   await checkBothThemes(page);
   await form.locator('[type=submit]').click();
   await row(page, '/lab').getByText('at most 2 GiB').waitFor();

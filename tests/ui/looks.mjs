@@ -9,7 +9,7 @@ import { BROKEN, WEB, app } from './steps.mjs';
 const LISTS = Object.fromEntries([
   ['overview', '/ui'],
   ...['apps', 'jobs', 'queue', 'events', 'routes', 'volumes', 'secrets', 'quotas', 'agents', 'map', 'network', 'masters', 'tokens',
-    'backups', 'alerts', 'accounting']
+    'machines', 'backups', 'alerts', 'accounting']
     .map((name) => [name, `/ui/${name}`]),
 ]);
 

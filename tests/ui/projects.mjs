@@ -141,6 +141,14 @@ async function loseDatabase(page) {
     await page.getByText('at risk').waitFor();
     await checkBothThemes(page);
     await photograph(page, 'dead', 'wiki');
+    const other = host === 'agent-1' ? 'agent-2' : 'agent-1';
+    await page.goto('/ui');
+    await page.locator('.remedy').getByText(/^You lose the last \d+ (s|min) of writes\.$/).waitFor();
+    await act(page, `Fail over to ${other}`, { [`Type ${host} to confirm`]: host });
+    const moved = async () => (await rest('GET', '/v2/apps/wiki/db/tasks')).tasks.find((task) => task.host === other && task.startedAt);
+    await until('the database at its mirror', moved);
+    await page.goto(`/ui/task/${(await moved()).id}`);
+    await page.locator('.log pre', { hasText: '2 starts' }).waitFor();
   } finally {
     process.kill(pid, 'SIGCONT');
   }
@@ -148,14 +156,14 @@ async function loseDatabase(page) {
   await page.locator('main > header').getByText('3/3 ready').waitFor();
 }
 
-/** At a follower, a project gets traffic, a mirror and a release, and loses a machine. It needs the cluster key of `keepSecret`. */
+/** At a follower, a project gets traffic, a mirror and a release, loses a machine and fails over. It needs the cluster key of `keepSecret`. */
 export async function operateProject() {
   const { leader } = await rest('GET', '/v2/leader');
   const baseURL = options.masters.find(({ url }) => !url.endsWith(leader)).url;
   const profile = await openProfile({ bypassCSP: true, baseURL });
   const page = await profile.newPage();
   const container = { type: 'MESOS', volumes: [{ containerPath: 'data', mode: 'RW', persistent: { size: 1 } }] };
-  const database = app('/wiki/db', 'echo ready | tee data/rows; exec sleep 1000', { container });
+  const database = app('/wiki/db', 'echo ready | tee -a data/rows; echo $(wc -l <data/rows) starts; exec sleep 1000', { container });
   await release('wiki', [migrate('echo migrated'), web('1')], { user: 'ann', commit: 'a1b2c3d' });
   await settled('wiki');
   await release('wiki', [database], { user: 'ann', commit: 'c7d8e9f', release: 'Add a database' });

@@ -226,10 +226,10 @@ fn changes_of_jobs_and_of_the_queue_have_their_lines_for_clusterctl() {
         });
     });
     for (address, command) in [
-        ("/ui/job/report", "clusterctl jobs --start report"),
-        ("/ui/edit-job/report", "clusterctl jobs --save FILE"),
-        ("/ui/queue", "clusterctl queue --retry /shop/waits"),
-        ("/ui/app/shop/waits", "clusterctl queue --retry /shop/waits"),
+        ("/ui/job/report", "clusterctl jobs start report"),
+        ("/ui/edit-job/report", "clusterctl jobs save FILE"),
+        ("/ui/queue", "clusterctl queue retry /shop/waits"),
+        ("/ui/app/shop/waits", "clusterctl queue retry /shop/waits"),
     ] {
         let html = page(&state, address);
         assert!(html.contains(&format!("<code>{command}</code>")), "{command} is missing in {html}");
@@ -252,10 +252,10 @@ fn removals_that_delete_data_say_so() {
     for (address, command, has_data) in [
         ("/ui/app/shop/db", "clusterctl remove /shop/db", true),
         ("/ui/apps?group=/shop", "clusterctl remove --group /shop", true),
-        ("/ui/job/train", "clusterctl jobs --remove train", true),
+        ("/ui/job/train", "clusterctl jobs remove train", true),
         ("/ui/app/site/web", "clusterctl remove /site/web", false),
         ("/ui/apps?group=/site", "clusterctl remove --group /site", false),
-        ("/ui/job/report", "clusterctl jobs --remove report", false),
+        ("/ui/job/report", "clusterctl jobs remove report", false),
     ] {
         let (html, option) = (page(&state, address), if has_data { " --wipe" } else { "" });
         assert!(html.contains(&format!("<code>{command}{option}</code>")), "{address}: {html}");

@@ -50,8 +50,10 @@ fn of_mirrors(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             .iter()
             .min_by_key(|claim| (!is_missing(view, claim), view.state.is_excluded_from_backups(claim)))?;
         let name = named.key().owner_id().to_owned();
+        let awaits_person = matches!(reason, MirrorProblem::Offered { .. } | MirrorProblem::Stranded { .. })
+            && set.tasks().next().is_some();
         let problem = Problem::new(
-            if is_dead || matches!(reason, MirrorProblem::Missing(_)) {
+            if is_dead || awaits_person || matches!(reason, MirrorProblem::Missing(_)) {
                 Severity::Critical
             } else {
                 Severity::Warning

@@ -80,6 +80,8 @@ pub struct Recovery {
     host: String,
     at: Timestamp,
     pub(crate) is_backup: bool,
+    /// The short id of the volume, if a failover is all that it takes.
+    pub mirrored: Option<String>,
 }
 
 impl Recovery {
@@ -112,7 +114,7 @@ impl Recovery {
             .iter()
             .map(|claim| claim.shared_id().map_or_else(|| short_task(&claim.task), str::to_owned));
         commands.push(format!("clusterctl backups restore {} --to {to}", Vec::from_iter(names).join(" ")));
-        Some(Self { commands, effect, host: state.host_of(&to), at, is_backup: true })
+        Some(Self { commands, effect, host: state.host_of(&to), at, is_backup: true, mirrored: None })
     }
 
     /// Like [`Self::of`], whatever backups there are.
@@ -125,6 +127,7 @@ impl Recovery {
             host: state.host_of(&snapshot.copy.agent),
             at: snapshot.taken_at,
             is_backup: false,
+            mirrored: Some(short_task(&set.first().task)),
         })
     }
 }

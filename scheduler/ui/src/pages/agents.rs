@@ -284,7 +284,7 @@ fn drain_check(context: &PageContext<'_>, agent: &Agent) -> Page {
     Page::new(title, "", content)
 }
 
-fn agent_actions(context: &PageContext<'_>, agent: &Agent) -> Vec<Action> {
+pub(super) fn agent_actions(context: &PageContext<'_>, agent: &Agent) -> Vec<Action> {
     let shared_hosts = Agent::shared_hosts(context.state.agents.values());
     let (host, url) = (agent.name_in_commands(&shared_hosts), format!("/v2/agents/{}", segment(&agent.id)));
     let action = |label, effect: &str, verb: &str| {

@@ -56,7 +56,7 @@ fn field(input: FieldInput, name: &'static str, label: &str) -> ActionField {
 
 fn new_channel() -> Action {
     let effect = "Sends problems that last a minute. The URL is never shown again.";
-    Action::new("New channel", effect, "POST", "/v1/channels".to_owned(), "clusterctl notify add".to_owned())
+    Action::new("New channel", effect, "POST", "/v1/channels".to_owned(), "clusterctl alerts add".to_owned())
         .with(ActionField::new(FieldTarget::Text, Line("https://..."), "url", "URL"))
         .with(field(Choice(&KINDS), "kind", "Kind").optional("--kind"))
         .with(field(Line("its kind"), "name", "Name").optional("--name"))
@@ -65,7 +65,7 @@ fn new_channel() -> Action {
 }
 
 fn new_silence() -> Action {
-    let command = "clusterctl notify silence {subject} --for {seconds}".to_owned();
+    let command = "clusterctl alerts silence {subject} --for {seconds}".to_owned();
     Action::new("Silence", "Mutes new notifications.", "POST", "/v1/silences".to_owned(), command)
         .with(field(Line("/shop"), "subject", "App, job, group or machine"))
         .with(field(Choice(&LENGTHS), "seconds", "For").with_value("3600"))
@@ -79,13 +79,13 @@ fn channel_row(context: &PageContext<'_>, channel: &ChannelInfo) -> TableRow {
         "Sends a test message.",
         "POST",
         format!("{url}/test"),
-        format!("clusterctl notify test {name}"),
+        format!("clusterctl alerts test {name}"),
     );
     let removal = Action::removal(
         "Remove",
         "Stops all notifications to this channel.",
         url,
-        "clusterctl notify remove",
+        "clusterctl alerts remove",
         name,
         false,
     );
@@ -110,7 +110,7 @@ fn silence_row(context: &PageContext<'_>, SilenceInfo { subject, expires_at }: &
         "Ongoing problems are sent again.",
         "DELETE",
         url,
-        format!("clusterctl notify unsilence {subject}"),
+        format!("clusterctl alerts unsilence {subject}"),
     );
     TableRow {
         key: subject.clone(),

@@ -416,13 +416,13 @@ fn deployment(context: &PageContext<'_>, app: &AppId) -> Markup {
 }
 
 /// Returns what can be done with a deployment.
-fn deployment_actions(context: &PageContext<'_>, deployment: &Deployment) -> Vec<Action> {
+pub(super) fn deployment_actions(context: &PageContext<'_>, deployment: &Deployment) -> Vec<Action> {
     if deployment.reverts.is_some() && !deployment.is_stopped() {
         // It rolls back already.
         return Vec::new();
     }
     let id = deployment.id;
-    let (url, command) = (format!("/v2/deployments/{id}"), format!("clusterctl deployments --cancel {id}"));
+    let (url, command) = (format!("/v2/deployments/{id}"), format!("clusterctl deployments cancel {id}"));
     let created = listed(deployment.created_apps());
     let cancel = if created.is_empty() {
         let effect = format!("Restores the previous definitions: {}.", changes_back(context, deployment));
@@ -439,7 +439,7 @@ fn deployment_actions(context: &PageContext<'_>, deployment: &Deployment) -> Vec
         "Resumes the failed deployment.",
         "POST",
         format!("/v2/deployments/{id}/retry"),
-        format!("clusterctl deployments --retry {id}"),
+        format!("clusterctl deployments retry {id}"),
     );
     [cancel].into_iter().chain(deployment.is_stopped().then_some(retry)).collect()
 }
@@ -717,7 +717,7 @@ fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
                 }
             }
             @if entry.versions.len() > VERSIONS_SHOWN {
-                p { code { "clusterctl versions " (id) } " lists all " (entry.versions.len()) "." }
+                p { code { "clusterctl releases list " (id) } " lists all " (entry.versions.len()) "." }
             }
         }
     }

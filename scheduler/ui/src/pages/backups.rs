@@ -81,7 +81,7 @@ fn row(context: &PageContext<'_>, subject: &BackupSubjectInfo, volumes: &[Volume
     TableRow { key: format!("{}:{}", subject.kind, subject.task_id.as_ref().unwrap_or(&subject.name)), cells }
 }
 
-fn action(label: &'static str, effect: &str, verb: &str, name: Option<&String>) -> Action {
+pub(super) fn action(label: &'static str, effect: &str, verb: &str, name: Option<&String>) -> Action {
     let query = name.map(|name| format!("?name={}", segment(name))).unwrap_or_default();
     let argument = name.map(|name| format!(" {name}")).unwrap_or_default();
     let command = format!("clusterctl backups {verb}{argument}");

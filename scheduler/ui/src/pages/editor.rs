@@ -146,7 +146,7 @@ pub(super) fn job_page(context: &PageContext<'_>, id: Option<&str>) -> Page {
         kind: "job",
         edited,
         document,
-        command: "clusterctl jobs --save FILE",
+        command: "clusterctl jobs save FILE",
         help: html! { "A job with its schedules, in JSON or YAML. " a href="/docs/fields#job" { "Job reference" } "." },
         tabs: html! {},
         form: None,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::ids::JobId;
+use base::ids::{GroupId, JobId};
 use base::time::Timestamp;
 use diagnosis::problems::skip_reason;
 use diagnosis::waits::RunWaits;
@@ -19,7 +19,7 @@ use crate::context::PageContext;
 use crate::parts::action::{Action, menu};
 use crate::parts::elements::TableColumn::{Number, Text};
 use crate::parts::elements::{
-    TableColumn, TableRow, age, badge, count, list_page, list_status, sentence, table, until,
+    ROWS_MAX, TableColumn, TableRow, age, badge, count, list_page, list_status, sentence, table, until,
 };
 use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
@@ -53,6 +53,21 @@ pub(super) fn list_page_of_jobs(context: &PageContext<'_>) -> Page {
         (shown.links)
     };
     Page::new("Jobs", "job:", content)
+}
+
+/// Lists the jobs of a project.
+pub(super) fn of_group(context: &PageContext<'_>, group: &GroupId) -> Markup {
+    let jobs =
+        Vec::from_iter(context.state.jobs.values().filter(|entry| group.contains(&entry.job.id.path())));
+    html! {
+        @if !jobs.is_empty() {
+            section data-key="jobs" aria-labelledby="jobs" {
+                h2 #jobs { "Jobs" }
+                (table(&COLUMNS, jobs.iter().take(ROWS_MAX).map(|entry| job_row(context, entry))))
+                @if jobs.len() > ROWS_MAX { p { a href="/ui/jobs" { "All jobs" } } }
+            }
+        }
+    }
 }
 
 fn has_failed(entry: &JobEntry) -> bool {
@@ -195,13 +210,13 @@ fn job_actions(state: &State, job: &Job) -> (Action, Vec<Action>) {
         "Starts a run immediately.",
         "POST",
         format!("{url}/runs"),
-        format!("clusterctl jobs --start {id}"),
+        format!("clusterctl jobs start {id}"),
     );
     let removal = Action::removal(
         "Remove",
         "Stops its runs and deletes the job with their results.",
         format!("{url}?stopCurrentJobRuns=true"),
-        "clusterctl jobs --remove",
+        "clusterctl jobs remove",
         id.as_str(),
         job.has_persistent_volumes() || state.job_claims(id).next().is_some(),
     );

@@ -35,7 +35,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             }
         }
         p.quiet data-key="index" { "Log index: " (context.state.index) }
-        p.command data-key="backup" { "Back up the cluster state: " code { "clusterctl backup cluster.gantry" } }
+        p.command data-key="backup" { "Back up the cluster state: " code { "clusterctl masters backup cluster.gantry" } }
     };
     Page::new("Masters", "master:", content)
 }

@@ -23,6 +23,7 @@ mod project;
 mod protection;
 mod queue;
 mod releases;
+mod remedies;
 mod routes;
 mod secrets;
 mod shares;

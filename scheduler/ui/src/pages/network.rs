@@ -53,7 +53,7 @@ fn enabled(context: &PageContext<'_>, heading: &Masthead, network: &NetworkStatu
                 @let columns = [Text("Host"), Text("Subnet"), Text("Tunnel"), Text("State")];
                 (table(&columns, machines.iter().take(ROWS_MAX).map(|machine| machine_row(machine))))
             }
-            @if machines.len() > ROWS_MAX { p { code { "clusterctl network status" } " lists all " (machines.len()) "." } }
+            @if machines.len() > ROWS_MAX { p { code { "clusterctl network show" } " lists all " (machines.len()) "." } }
         }
         section data-key="addresses" aria-labelledby="addresses" {
             h2 #addresses { "Service addresses" }

@@ -12,7 +12,8 @@ use maud::{Markup, html};
 use state::{Deployment, Presence};
 use views::json::cluster_status::cluster_status;
 
-use super::agents::{drain_deadline, sentence_with_links};
+use super::agents::drain_deadline;
+use super::remedies::{explanation, remedy};
 use super::workloads::{Workload, workload_table};
 use crate::context::{PageContext, StateFreshness};
 use crate::parts::elements::{age, badge, bar, cores, count, empty, memory, sentence};
@@ -37,8 +38,10 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let PageContext { state, measured, masters, now, .. } = *context;
     let (status, listed) = cluster_status(state, measured, masters, context.options.exposure, now);
     let causes = listed.len() + status.causes_left_out;
+    let colour =
+        if listed.iter().any(|group| group.severity == Severity::Critical) { "red" } else { "orange" };
     // A long list of apps pushes the problems out of view.
-    let state = html! { @if causes > 0 { a.badge.orange href="#problems" { (count(causes, "problem")) } } };
+    let state = html! { @if causes > 0 { a.badge.(colour) href="#problems" { (count(causes, "problem")) } } };
     let tools = html! { a.button.primary href="/ui/new-app" { "New app" } };
     let content = html! {
         (Masthead { state, tools, ..Masthead::named("Overview") })
@@ -47,7 +50,9 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             h2 #problems { "Problems" }
             @if causes == 0 {
                 p {
-                    @if context.freshness == StateFreshness::Current { span.good { "No problems." } } @else { "None known to this master." }
+                    @if measured.traffic.values().any(|rate| rate.errors > 0.0) {
+                        "Some requests get errors. That becomes a problem if it goes on for a tenth of an app's requests."
+                    } @else if context.freshness == StateFreshness::Current { span.good { "No problems." } } @else { "None known to this master." }
                     @if status.deployments == 0 { " " span.quiet { "No active deployments." } }
                 }
             }
@@ -104,6 +109,9 @@ fn cause_item(context: &PageContext<'_>, group: &ProblemGroup, effects_shown: us
     let ProblemGroup { severity, cause, effects, effects_left_out } = group;
     let agent = || context.state.agents.get(&AgentId::new(cause.agent.as_str()));
     let drained = (cause.cause == ProblemCause::Scheduling).then(agent).flatten();
+    let mut effects = Vec::from_iter(effects);
+    // The apps of a dead machine wait for what its volumes offer.
+    effects.sort_by_key(|effect| effect.kind != ProblemKind::Volume);
     let more = effects_left_out + effects.len().saturating_sub(effects_shown);
     html! {
         li data-key=(problem_key(cause)) {
@@ -111,16 +119,18 @@ fn cause_item(context: &PageContext<'_>, group: &ProblemGroup, effects_shown: us
                 (problem_name(cause, *severity))
                 @if let Some(since) = cause.since { " " span.quiet { "for " (age(since, context.now)) } }
             }
-            p { (sentence_with_links(context.state, &cause.reason.to_string(), &cause.reason.commands())) }
+            p { (explanation(context, cause)) }
+            @if let Some(remedy) = remedy(context, cause) { (remedy) }
             @if let Some(agent) = drained { (drain_deadline(context, agent)) }
             @if !effects.is_empty() {
                 ul.affected aria-label="Affected" {
                     @for effect in effects.iter().take(effects_shown) {
                         li data-key=(problem_key(effect)) {
                             (problem_name(effect, effect.severity))
+                            @if let Some(remedy) = remedy(context, effect) { (remedy) p { (explanation(context, effect)) } }
                             // An app's reason repeats the cause, unless it has advice.
-                            @if effect.reason != cause.reason && (effect.kind != ProblemKind::App || !effect.reason.commands().is_empty()) {
-                                " " span.quiet { (sentence(&effect.reason)) }
+                            @else if effect.reason != cause.reason && (effect.kind != ProblemKind::App || !effect.reason.commands().is_empty()) {
+                                " " span.quiet { (explanation(context, effect)) }
                             }
                         }
                     }
@@ -146,7 +156,7 @@ fn problem_name(problem: &Problem, severity: Severity) -> Markup {
     html! { (badge(class, word)) " " a href=(problem_url(problem)) { (kind_name(problem.kind)) " " (problem.name) } }
 }
 
-fn kind_name(kind: ProblemKind) -> &'static str {
+pub(super) fn kind_name(kind: ProblemKind) -> &'static str {
     match kind {
         ProblemKind::Master => "master",
         ProblemKind::Agent => "agent",

@@ -121,6 +121,7 @@ fn overview(context: &PageContext<'_>, group: &GroupId, mut apps: Vec<AppSummary
             (shown.links)
             (variables(context, group))
         }
+        (super::jobs::of_group(context, group))
         (protection::section(context, group, &problems))
         (releases::of_group(context, group.as_str()))
     }

@@ -95,7 +95,7 @@ fn row(context: &PageContext<'_>, claim: &VolumeClaim, problems: &[Problem]) -> 
         // "Stop mirroring" must not be the only button beside a volume at risk.
         actions(
             context.principal,
-            &super::volumes::mirror_action(&volume).filter(|action| action.method != "DELETE"),
+            &super::volumes::mirror_action(context, &volume).filter(|action| action.method != "DELETE"),
         ),
     ];
     (protection, TableRow { key: volume.task_id, cells })

@@ -102,7 +102,7 @@ pub(super) fn retry(context: &PageContext<'_>, entry: &AppEntry) -> Option<Actio
             "Skips the restart back-off.",
             "DELETE",
             format!("/v2/queue{id}/delay"),
-            format!("clusterctl queue --retry {id}"),
+            format!("clusterctl queue retry {id}"),
         )
     })
 }

@@ -86,7 +86,7 @@ fn begin_maintenance(id: &str) -> Action {
         effect,
         "PUT",
         "/v1/maintenance".to_owned(),
-        "clusterctl maintenance {id} on".to_owned(),
+        "clusterctl maintenance-mode enable {id}".to_owned(),
     )
     .with(field("/shop", "id", "App or group").with_value(id))
     .with(field("203.0.113.7,10.0.0.0/8", "allow", "Allowed addresses").optional("--allow"))
@@ -99,7 +99,7 @@ fn end_maintenance(id: &str) -> Action {
         format!("Serves {id} again."),
         "DELETE",
         url,
-        format!("clusterctl maintenance {id} off"),
+        format!("clusterctl maintenance-mode disable {id}"),
     )
 }
 

@@ -28,7 +28,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let secrets: Vec<_> = context.state.access.secrets.iter().collect();
     let (shown, users) = (list_page(&secrets, "/ui/secrets", context.query), users(context.state));
     let effect = "Saves a secret, or replaces the one with this name. With the prefix shop/, only apps and jobs in /shop can use it.";
-    let command = "clusterctl secret put {name}".to_owned();
+    let command = "clusterctl secrets put {name}".to_owned();
     let name = ActionField::new(FieldTarget::Path, FieldInput::Line("shop/DB_PASSWORD"), "name", "Name");
     let new = Action::new("New secret", effect, "PUT", "/v1/secrets/".to_owned(), command);
     let content = html! {
@@ -95,9 +95,9 @@ fn row(
 ) -> TableRow {
     let url = format!("/v1/secrets/{name}");
     let effect = "Tasks get the new value when they next start.";
-    let change = Action::new("Change", effect, "PUT", url.clone(), format!("clusterctl secret put {name}"));
+    let change = Action::new("Change", effect, "PUT", url.clone(), format!("clusterctl secrets put {name}"));
     let effect = "Running tasks keep its value, but new tasks that need the secret cannot start.";
-    let removal = Action::removal("Remove", effect, url, "clusterctl secret remove", name, false);
+    let removal = Action::removal("Remove", effect, url, "clusterctl secrets remove", name, false);
     let cells = vec![
         html! { (name) },
         users.map_or_else(|| html! { span.quiet { "nothing" } }, user_links),

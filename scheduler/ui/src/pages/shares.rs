@@ -138,7 +138,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         QUOTA_EFFECT,
         "PATCH",
         "/v1/quotas/".to_owned(),
-        "clusterctl quota set {group}".to_owned(),
+        "clusterctl quotas set {group}".to_owned(),
     );
     let new = with_amounts(new.with(group), None).main();
     let content = html! {
@@ -230,9 +230,9 @@ fn quota_cell(resource: &QuotaResource, quota: &QuotaInfo, capacity: &PartialAmo
 fn quota_actions(context: &PageContext<'_>, quota: &QuotaInfo) -> Vec<Action> {
     let (group, url) = (&quota.group, format!("/v1/quotas{}", quota.group));
     let change =
-        Action::new("Change", QUOTA_EFFECT, "PATCH", url.clone(), format!("clusterctl quota set {group}"));
+        Action::new("Change", QUOTA_EFFECT, "PATCH", url.clone(), format!("clusterctl quotas set {group}"));
     let has_quota = GroupId::parse(group).is_ok_and(|group| context.state.quotas().contains_key(&group));
     let effect = "The limits of its parent groups still apply.";
-    let removal = Action::new("Remove", effect, "DELETE", url, format!("clusterctl quota remove {group}"));
+    let removal = Action::new("Remove", effect, "DELETE", url, format!("clusterctl quotas remove {group}"));
     [with_amounts(change, Some(quota))].into_iter().chain(has_quota.then_some(removal)).collect()
 }

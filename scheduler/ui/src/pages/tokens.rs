@@ -34,7 +34,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         (Masthead::named("Tokens").with_tools(creation().render(context.principal)))
         @if !context.options.exposure.requires_tokens {
             p.notice data-key="open" {
-                "This cluster also accepts requests without a token. " code { "clusterctl token require" } " makes tokens mandatory."
+                "This cluster also accepts requests without a token. " code { "clusterctl tokens require" } " makes tokens mandatory."
             }
         }
         section data-key="tokens" {
@@ -53,7 +53,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
 
 fn creation() -> Action {
     let field = |input, name, label: &str| ActionField::new(FieldTarget::Query, input, name, label);
-    let command = "clusterctl token create {role} --name {name}".to_owned();
+    let command = "clusterctl tokens create {role} --name {name}".to_owned();
     Action::new(
         "New token",
         "Creates an access token, and shows it once.",
@@ -79,7 +79,7 @@ fn row(context: &PageContext<'_>, name: &str, token: &AccessTokenRecord) -> Tabl
         false => "Requests with this token are rejected from now on.",
     };
     let url = format!("/v1/tokens/{}", segment(&name));
-    let revocation = Action::removal("Revoke", effect, url, "clusterctl token revoke", name, false);
+    let revocation = Action::removal("Revoke", effect, url, "clusterctl tokens revoke", name, false);
     let cells = vec![
         html! { (name) @if is_own { " " (badge("blue", "yours")) } },
         html! { (token.role.name()) @if let Some(user) = &token.unix_user { ", runs as " (user) } },

@@ -2,6 +2,7 @@
 //! the copies that are set aside.
 
 use api::{VolumeCopyInfo, VolumeInfo};
+use base::ids::{AgentId, TaskId};
 use maud::{Markup, html};
 use views::json::volumes::{copy_info, volume_list};
 
@@ -65,13 +66,21 @@ fn set_aside(context: &PageContext<'_>) -> Markup {
     }
 }
 
+pub(super) fn use_copy(id: &str) -> Action {
+    let effect = "The task restarts on the copy's machine, with the copy. Its current data is set aside.";
+    Action::new(
+        "Use",
+        effect,
+        "POST",
+        format!("/v1/volume-copies/{id}/use"),
+        format!("clusterctl volumes use {id}"),
+    )
+}
+
 fn copy_row(context: &PageContext<'_>, copy: VolumeCopyInfo) -> TableRow {
     let id = &copy.id;
     let url = format!("/v1/volume-copies/{id}");
-    let effect = "The task restarts on this machine with this copy. Its current data is set aside.";
-    let using =
-        Action::new("Use", effect, "POST", format!("{url}/use"), format!("clusterctl volumes use {id}"));
-    let using = (copy.state != "incomplete" && copy.written_by.is_none()).then_some(using);
+    let using = (copy.state != "incomplete" && copy.written_by.is_none()).then(|| use_copy(id));
     let removal = Action::removal(
         "Remove",
         "Deletes the copy with all its data.",
@@ -123,7 +132,13 @@ fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
         mirror_of(context, volume),
         actions(
             context.principal,
-            [action_for(volume), mirror_action(volume), removal(volume)].iter().flatten(),
+            [
+                action_for(volume).filter(|_| volume.transfer.is_some() || !is_away(context, volume)),
+                mirror_action(context, volume),
+                removal(volume),
+            ]
+            .iter()
+            .flatten(),
         ),
     ];
     TableRow { key: task_id.clone(), cells }
@@ -159,7 +174,12 @@ pub(super) fn mirror_of(context: &PageContext<'_>, volume: &VolumeInfo) -> Marku
     }
 }
 
-pub(super) fn mirror_action(volume: &VolumeInfo) -> Option<Action> {
+fn is_away(context: &PageContext<'_>, volume: &VolumeInfo) -> bool {
+    let (agents, agent) = (&context.measured.conditions, AgentId::new(volume.agent_id.as_str()));
+    volume.state == "lost" || agents.silent_seconds(&agent).is_some() || agents.is_disk_dead(&agent)
+}
+
+pub(super) fn mirror_action(context: &PageContext<'_>, volume: &VolumeInfo) -> Option<Action> {
     let action = |label, effect: &str, method, verb: &str, option: &str| {
         let url = format!("/v1/volumes/{}/{verb}", segment(&volume.task_id));
         Action::new(
@@ -172,16 +192,14 @@ pub(super) fn mirror_action(volume: &VolumeInfo) -> Option<Action> {
     };
     Some(match (&volume.mirror, &*volume.state) {
         _ if volume.transfer.is_some() => return None,
-        (Some(mirror), "lost") => {
-            let effect = format!(
-                "Make sure that {} is off. The tasks start on {}, without the writes since {}.",
-                volume.host,
-                mirror.host.as_ref()?,
-                mirror.taken_at?
-            );
-            let mut failover = action("Fail over", &effect, "POST", "failover", " --machine-is-off");
-            failover.url += "?machineIsOff=true";
-            failover.confirmed_by(&volume.host)
+        _ if is_away(context, volume) => {
+            let task: TaskId = volume.task_id.parse().ok()?;
+            super::remedies::failover(
+                context,
+                context.state.volumes.values().find(|claim| claim.task == task)?,
+                true,
+            )?
+            .0
         }
         (Some(_), _) => action(
             "Stop mirroring",

@@ -10,7 +10,7 @@ use crate::context::Viewer;
 #[derive(Clone, Debug)]
 pub(crate) struct Action {
     /// The words on the button.
-    pub label: &'static str,
+    pub label: String,
     /// What will happen, in a sentence.
     pub effect: String,
     pub method: &'static str,
@@ -73,14 +73,14 @@ pub(crate) enum FieldInput {
 impl Action {
     /// Creates an action without a body and without fields.
     pub fn new(
-        label: &'static str,
+        label: &str,
         effect: impl Into<String>,
         method: &'static str,
         url: String,
         command: String,
     ) -> Self {
         Self {
-            label,
+            label: label.to_owned(),
             effect: effect.into(),
             method,
             url,

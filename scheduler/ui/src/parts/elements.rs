@@ -18,7 +18,7 @@ pub(crate) fn until(at: Timestamp, now: Timestamp) -> Markup {
     html! { time datetime=(at) title=(at) data-until { "in " (age_text(at.millis_since(now) / 1000)) } }
 }
 
-fn age_text(seconds: u64) -> String {
+pub(crate) fn age_text(seconds: u64) -> String {
     match seconds {
         0..=59 => format!("{seconds} s"),
         60..=3_599 => format!("{} min", seconds / 60),

@@ -22,7 +22,7 @@ fn a_secret_names_the_apps_that_may_use_it_and_do() {
         ">nothing<",
         ">shop/KEY<",
         "href=\"/ui/app/shop/web\"",
-        "clusterctl secret remove shop/KEY",
+        "clusterctl secrets remove shop/KEY",
     ];
     assert!(order.map(|part| position(&html, part)).is_sorted() && !html.contains("/other"), "{html}");
 }
