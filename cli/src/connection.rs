@@ -76,7 +76,7 @@ pub fn addresses(args: &ClientArgs) -> anyhow::Result<Vec<MasterAddress>> {
         return context.addresses();
     }
     if let Some(ssh) = args.master.iter().find(|name| name.starts_with("ssh://")) {
-        bail!("SSH needs a context: clusterctl context add NAME {ssh}");
+        bail!("SSH needs a context: clusterctl contexts add NAME {ssh}");
     }
     let installed = Path::new(INSTALLED_SOCKET);
     let mut addresses = if args.master == [DEFAULT_MASTER] && access(installed, Access::WRITE_OK).is_ok() {

@@ -27,7 +27,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use spec::explain::masking::mask_urls;
 
 use args::{CaVerb, Cli, Verb};
-use command_line::{completion, foreign_verbs, reference, settings};
+use command_line::{completion, foreign_verbs, help, reference, settings};
 #[cfg(feature = "servers")]
 use daemon::install;
 use host::ended_by_signal::EndedBySignal;
@@ -79,11 +79,16 @@ fn parse() -> anyhow::Result<(Cli, ArgMatches)> {
     let args = settings::expand(args, &Cli::command())?;
     #[cfg(feature = "servers")]
     let args = install::with_defaults(args);
-    let matches = Cli::command().try_get_matches_from(&args).unwrap_or_else(|mut error| {
-        foreign_verbs::add_tip(&mut error, &args, &Cli::command());
-        exit_with(&error)
-    });
+    let lists_all =
+        args.len() == 3 && args[2] == "--all" && ["help", "--help", "-h"].iter().any(|help| args[1] == *help);
+    let args = if lists_all { vec![args[0].clone(), "-h".into()] } else { args };
+    let matches =
+        help::by_task(Cli::command(), lists_all).try_get_matches_from(&args).unwrap_or_else(|mut error| {
+            foreign_verbs::add_tip(&mut error, &args, &Cli::command());
+            exit_with(&error)
+        });
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| exit_with(&error));
+    cli.verb = cli.verb.normalized();
     contexts::apply_precedence(&mut cli.client, &matches)?;
     Ok((cli, matches))
 }

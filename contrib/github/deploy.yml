@@ -3,8 +3,8 @@
 # Repository variables:
 #   GANTRY_RELEASES, GANTRY_VERSION   where clusterctl is downloaded, and the cluster's version
 # The secret CLUSTERCTL_CONTEXT, in two environments:
-#   production (limit it to main)     clusterctl context share deploy --name ci --group /shop --via ADDRESS
-#   preview                           clusterctl context share deploy --name previews --group '/shop-pr-*' --via ADDRESS
+#   production (limit it to main)     clusterctl contexts share deploy --name ci --group /shop --via ADDRESS
+#   preview                           clusterctl contexts share deploy --name previews --group '/shop-pr-*' --via ADDRESS
 # Production's variables are in the cluster (clusterctl compose env). A preview gets the secret PREVIEW_ENV, if you set it, as its .env.
 # If ADDRESS is ssh://USER@HOST, also the secrets SSH_KEY and SSH_KNOWN_HOSTS. The account needs no sudo.
 name: deploy

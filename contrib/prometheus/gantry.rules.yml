@@ -191,7 +191,7 @@ groups:
           severity: warning
         annotations:
           summary: "Job {{ $labels.job_id }} missed a scheduled start while the cluster had no leader"
-          description: "`clusterctl jobs --start {{ $labels.job_id }}` runs it now."
+          description: "`clusterctl jobs start {{ $labels.job_id }}` runs it now."
 
       # Certificates are valid for 90 days and renewed after half of that.
       - alert: GantryCertificateNotRenewed

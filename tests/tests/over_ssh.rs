@@ -282,7 +282,7 @@ fn an_upgrade_continues_after_a_cut_at_each_step() -> anyhow::Result<()> {
     last_release()?;
     on_ssh_machines(3, |machines| {
         install_by_hand(machines)?;
-        machines.shell(&format!("clusterctl context add prod {ALL}"))?;
+        machines.shell(&format!("clusterctl contexts add prod {ALL}"))?;
         let cuts = machines.repeat_with_cuts("clusterctl upgrade")?;
         assert!(cuts >= 15, "{cuts} cuts");
         assert_eq!(listed(machines, "masters", "version")?, vec![state::MasterInfo::own_version(); 3]);

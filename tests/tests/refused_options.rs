@@ -36,7 +36,7 @@ fn a_master_that_lost_its_disk_says_how_it_joins_again() -> anyhow::Result<()> {
     let data = dir.path().display().to_string();
     let master =
         ["master", "--name", "m", "--data-dir", &data, "--join", "127.0.0.1:1", "--http", "0.0.0.0:0"];
-    refused(&clusterctl(&master)?, &[&data, "is empty", "clusterctl token create master", "--token"]);
+    refused(&clusterctl(&master)?, &[&data, "is empty", "clusterctl tokens create master", "--token"]);
     Ok(())
 }
 

@@ -749,7 +749,7 @@ async fn make_sandbox(
             return Err(io::Error::other(format!(
                 "the runtime {last} has had its persistent volumes, and commands and containers may not share any. Deploy the \
                  earlier kind again, or go on without the data (clusterctl kill --wipe {task}); or an administrator allows it with \
-                 `clusterctl policy set {} --root yes` until the task runs",
+                 `clusterctl policies set {} --root yes` until the task runs",
                 GroupId::of_app(&app.id)
             )));
         }

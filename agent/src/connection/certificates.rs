@@ -323,7 +323,7 @@ impl MasterDialer {
 }
 
 const NO_TOKEN: &str =
-    "this agent has no certificate: give it a token of `clusterctl token create agent` with --token";
+    "this agent has no certificate: give it a token of `clusterctl tokens create agent` with --token";
 
 fn join_request(token: &JoinToken) -> CertificateRequest {
     CertificateRequest::JoinAgent { token: token.to_string() }

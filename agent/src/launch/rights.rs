@@ -154,7 +154,7 @@ fn check_parts_of_volumes(policy: &Policy, app: &App) -> Result<(), RuntimeError
         if !below.as_os_str().is_empty() && policy.allowed_root_of(host_path) != Some(ALL) {
             return Err(RuntimeError::Unsupported(format!(
                 "volume `{host_path}`: a container mounts a persistent volume as a whole. Give the hostPath `{name}`, or one \
-                 persistent volume for each directory; or an administrator allows it with `clusterctl policy set {} --host-path '*'`",
+                 persistent volume for each directory; or an administrator allows it with `clusterctl policies set {} --host-path '*'`",
                 GroupId::of_app(&app.id)
             )));
         }
@@ -177,7 +177,7 @@ fn check_ephemeral_volumes(request: &LaunchRequest) -> Result<(), RuntimeError> 
         None => Ok(()),
         Some(mount) => Err(RuntimeError::Unsupported(format!(
             "commands and containers may not share the volume `{}`. Give all of them an image, or none; or an administrator allows it \
-             with `clusterctl policy set {} --root yes`",
+             with `clusterctl policies set {} --root yes`",
             mount.name,
             GroupId::of_app(&request.app.id)
         ))),
@@ -248,7 +248,7 @@ fn check_unprivileged(
         };
     let group = GroupId::of_app(&app.id);
     Err(RuntimeError::Unsupported(format!(
-        "the user `{name}` {reason}. Name another one, or none; or an administrator allows it with `clusterctl policy \
+        "the user `{name}` {reason}. Name another one, or none; or an administrator allows it with `clusterctl policies \
          set {group} --root yes`"
     )))
 }
@@ -282,7 +282,7 @@ fn value<'s>(app: &App, name: &str, secrets: &'s [TaskSecret]) -> Result<&'s [u8
     let found = secrets.iter().find(|secret| secret.name == source);
     found.and_then(|secret| secret.value.as_deref()).ok_or_else(|| {
         let message =
-            format!("there is no secret '{source}' for this task: `clusterctl secret put {source}` sets it");
+            format!("there is no secret '{source}' for this task: `clusterctl secrets put {source}` sets it");
         RuntimeError::Failed(message)
     })
 }
@@ -475,7 +475,7 @@ mod tests {
         ] {
             let named = user(json!({ "user": name }), Policy::strict(), true);
             assert_eq!(named.is_ok(), is_allowed, "{named:?}");
-            let way_out = |message: &String| message.contains("clusterctl policy set /shop --root yes");
+            let way_out = |message: &String| message.contains("clusterctl policies set /shop --root yes");
             assert!(named.as_ref().err().is_none_or(way_out), "{named:?}");
         }
     }
@@ -657,7 +657,7 @@ mod tests {
         assert_eq!((read("certs/key"), read(".secrets/1")), (None, None));
 
         let missing = apply(&mut launch(document.clone(), Policy::default(), &[("shop/key", None)]), true);
-        assert!(missing.err().unwrap().to_string().contains("clusterctl secret put shop/key"));
+        assert!(missing.err().unwrap().to_string().contains("clusterctl secrets put shop/key"));
         document["container"].as_object_mut().unwrap().remove("docker");
         let process = apply(&mut launch(document, Policy::default(), &[("shop/key", Some("x"))]), true);
         assert!(process.err().unwrap().to_string().contains("must be relative"));

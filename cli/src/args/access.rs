@@ -12,30 +12,30 @@ use super::duration;
 pub enum TokenVerb {
     /// Create a token. It is shown once.
     #[command(
-        after_help = "Example:\n  clusterctl token create agent --ttl 1h\n  clusterctl token create deploy --name \
+        after_help = "Example:\n  clusterctl tokens create agent --ttl 1h\n  clusterctl tokens create deploy --name \
                             ann --group /shop"
     )]
     Create(CreateTokenArgs),
     /// List the tokens that are still valid.
-    #[command(after_help = "Example:\n  clusterctl token list")]
+    #[command(after_help = "Example:\n  clusterctl tokens list")]
     List,
     /// Rotate a join token. The old one is revoked immediately.
-    #[command(after_help = "Example:\n  clusterctl token rotate 1a2b3c4d")]
+    #[command(after_help = "Example:\n  clusterctl tokens rotate 1a2b3c4d")]
     Rotate {
-        /// Id of the token, as `clusterctl token list` shows it.
+        /// Id of the token, as `clusterctl tokens list` shows it.
         id: String,
     },
     /// Revoke a token. Machines that have joined with it stay.
-    #[command(after_help = "Example:\n  clusterctl token revoke ann")]
+    #[command(after_help = "Example:\n  clusterctl tokens revoke ann")]
     Revoke {
-        /// Name or id of the token, as `clusterctl token list` shows it.
+        /// Name or id of the token, as `clusterctl tokens list` shows it.
         #[arg(value_name = "NAME|ID")]
         token: String,
     },
     /// Reject requests without an access token from now on, in a cluster that accepts them.
     #[command(
-        after_help = "Example:\n  clusterctl token create admin --name ann\n  clusterctl login\n  clusterctl \
-                            token require\n\nClusters with TLS require tokens anyway."
+        after_help = "Example:\n  clusterctl tokens create admin --name ann\n  clusterctl login\n  clusterctl \
+                            tokens require\n\nClusters with TLS require tokens anyway."
     )]
     Require {
         /// Accept requests without an access token again.
@@ -111,7 +111,8 @@ pub struct LoginArgs {
 #[derive(Debug, Subcommand)]
 pub enum PolicyVerb {
     /// Show the policies that apply in a group, and those of the groups in it.
-    #[command(after_help = "Example:\n  clusterctl policy show /shop")]
+    #[command(after_help = "Example:\n  clusterctl policies show /shop")]
+    #[command(visible_alias = "list")]
     Show {
         /// Group, for example /shop.
         #[arg(default_value = "/")]
@@ -120,14 +121,14 @@ pub enum PolicyVerb {
     /// Change the policy of a group. Settings that it omits are inherited from parent groups.
     #[command(after_help = "\
 Example:
-  clusterctl policy set /shop --host-path /srv/shop --max-priority 10
+  clusterctl policies set /shop --host-path /srv/shop --max-priority 10
 
 Apps that run stay as they are until they are changed. To allow in a new cluster what Marathon allows:
-  clusterctl policy set / --root yes --privileged yes --host-namespaces yes --host-path '*' \\
+  clusterctl policies set / --root yes --privileged yes --host-namespaces yes --host-path '*' \\
       --docker-parameter '*'")]
     Set(Box<PolicyArgs>),
     /// Remove the policy of a group. The policies of its parent groups apply there from now on.
-    #[command(after_help = "Example:\n  clusterctl policy remove /shop")]
+    #[command(after_help = "Example:\n  clusterctl policies remove /shop")]
     Remove {
         /// Group, for example /shop.
         group: String,
@@ -190,7 +191,7 @@ pub struct PolicyArgs {
     #[arg(long, value_parser = maximum_size, value_name = "MIB")]
     pub max_results: Option<Value>,
     /// Maximum number of instances of all apps and jobs in the group together; `none` removes the limit. Definitions that exceed
-    /// this or the next four limits are rejected. To queue work instead, use `clusterctl quota set`.
+    /// this or the next four limits are rejected. To queue work instead, use `clusterctl quotas set`.
     #[arg(long, value_parser = maximum, value_name = "N")]
     pub max_tasks: Option<Value>,
     /// Maximum CPUs of these instances.
@@ -211,7 +212,7 @@ pub struct PolicyArgs {
 pub enum SecretVerb {
     /// Create or replace a secret. Tasks get the new value when they next start.
     #[command(
-        after_help = "Example:\n  clusterctl secret put shop/DB_PASSWORD\n  clusterctl secret put shop/tls.key \
+        after_help = "Example:\n  clusterctl secrets put shop/DB_PASSWORD\n  clusterctl secrets put shop/tls.key \
                             key.pem\n\nIt asks for the value, or reads a file or standard input to its end, with the \
                             last line break."
     )]
@@ -222,10 +223,10 @@ pub enum SecretVerb {
         file: Option<PathBuf>,
     },
     /// List the names of secrets.
-    #[command(after_help = "Example:\n  clusterctl secret list")]
+    #[command(after_help = "Example:\n  clusterctl secrets list")]
     List,
     /// Remove a secret. Tasks that have it keep it.
-    #[command(after_help = "Example:\n  clusterctl secret remove shop/DB_PASSWORD")]
+    #[command(after_help = "Example:\n  clusterctl secrets remove shop/DB_PASSWORD")]
     Remove {
         /// Name.
         name: String,

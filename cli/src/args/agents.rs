@@ -34,7 +34,7 @@ pub enum AgentsVerb {
         #[arg(long)]
         force: bool,
         /// Return immediately instead of waiting until no task is left.
-        #[arg(long)]
+        #[arg(long = "no-wait", alias = "detach")]
         detach: bool,
     },
     /// Resume scheduling on a cordoned or drained agent (uncordon).

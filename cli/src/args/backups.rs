@@ -35,7 +35,7 @@ pub enum BackupsVerb {
         #[arg(value_name = "APP|VOLUME|GROUP")]
         name: Option<String>,
         /// Don't wait.
-        #[arg(long)]
+        #[arg(long = "no-wait", alias = "detach")]
         detach: bool,
     },
     /// Check that all backups are complete, and verify a sample of their data.
@@ -76,7 +76,7 @@ pub struct EnableBackupsArgs {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub max_pause: Option<Duration>,
     /// Don't wait for the first backups.
-    #[arg(long)]
+    #[arg(long = "no-wait", alias = "detach")]
     pub detach: bool,
 }
 
@@ -98,7 +98,7 @@ pub struct RestoreBackupArgs {
     #[arg(long, value_name = "HOST|ID")]
     pub to: Option<String>,
     /// Don't wait until the task is healthy.
-    #[arg(long)]
+    #[arg(long = "no-wait", alias = "detach")]
     pub detach: bool,
     /// Change nothing, and write to this new file, or `-` for standard output. A directory becomes a tar archive.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["into", "to", "detach"])]

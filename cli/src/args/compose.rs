@@ -159,7 +159,8 @@ pub enum ComposeVerb {
         protocol: String,
     },
     /// List the releases of the project: who deployed which commit, and when.
-    #[command(after_help = "Example:\n  clusterctl compose versions")]
+    #[command(after_help = "Example:\n  clusterctl compose releases")]
+    #[command(name = "releases", alias = "versions")]
     Versions,
     /// Keep the project's variables in the cluster, where they win over each checkout's .env.
     #[command(
@@ -304,7 +305,7 @@ pub struct UpArgs {
     #[arg(long)]
     pub push: bool,
     /// Change and build nothing; show what would change.
-    #[arg(long, visible_alias = "dry-run")]
+    #[arg(long, alias = "dry-run")]
     pub plan: bool,
     /// Also remove the services that the project no longer has. Their volumes are kept.
     #[arg(long)]
@@ -341,7 +342,7 @@ pub struct UpArgs {
     #[arg(long)]
     pub no_wait: bool,
     /// Maximum time to wait for the deployment.
-    #[arg(long, visible_alias = "timeout", default_value = "10m", value_parser = super::duration, value_name = "TIME")]
+    #[arg(long = "timeout", alias = "wait-timeout", default_value = "10m", value_parser = super::duration, value_name = "TIME")]
     pub wait_timeout: Duration,
     /// Stop waiting when a container could not be started this often, or has kept crashing for a minute; 0 means no limit.
     #[arg(long, default_value_t = Self::FAILURES_MAX, value_name = "N")]

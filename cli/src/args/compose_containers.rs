@@ -104,7 +104,7 @@ pub struct StartArgs {
     #[arg(long)]
     pub wait: bool,
     /// Maximum time to wait.
-    #[arg(long, default_value = "10m", value_parser = super::duration, value_name = "TIME")]
+    #[arg(long = "timeout", alias = "wait-timeout", default_value = "10m", value_parser = super::duration, value_name = "TIME")]
     pub wait_timeout: Duration,
 }
 

@@ -28,13 +28,13 @@ pub enum CopyEnd {
 #[derive(Debug, Default, Args)]
 pub struct CollectArgs {
     /// Fetch this file or directory of the sandbox when the run has ended, even if it failed; may be repeated. With several
-    /// instances or indexes, each gets a directory with its name. With --detach, `clusterctl collect` fetches it later.
+    /// instances or indexes, each gets a directory with its name. With --no-wait, `clusterctl collect` fetches it later.
     #[arg(long, value_name = "PATH", value_parser = sandbox_path)]
     pub collect: Vec<PathBuf>,
     /// Directory for what --collect fetches, by default the current one. Files with the same names are replaced.
     #[arg(long, value_name = "DIR", requires = "collect", conflicts_with = "detach")]
     pub collect_to: Option<PathBuf>,
-    /// Keep the output and what --collect names for this long after the run; 7d with --detach or --collect.
+    /// Keep the output and what --collect names for this long after the run; 7d with --no-wait or --collect.
     #[arg(long, value_name = "DURATION", value_parser = seconds, conflicts_with = "job")]
     pub keep: Option<u32>,
     /// Directory of the sandbox that the next attempt gets, on any machine, after an eviction, a drain or a failure, along with

@@ -69,8 +69,8 @@ pub struct JoinArgs {
     pub targets: Vec<JoinTarget>,
     #[command(flatten)]
     pub ssh: SshInstallArgs,
-    /// Join token from `clusterctl init` or `clusterctl token create master --reusable`. With a token from
-    /// `clusterctl token create agent`, only an agent is installed.
+    /// Join token from `clusterctl init` or `clusterctl tokens create master --reusable`. With a token from
+    /// `clusterctl tokens create agent`, only an agent is installed.
     #[arg(long, value_name = "TOKEN")]
     pub token: Option<JoinToken>,
     /// Install an agent, but no master.

@@ -33,6 +33,31 @@ pub enum MastersVerb {
                       follow the new time, and no task restarts. Versions that are dated in the future get new dates."
     )]
     RepairTime,
+    /// Back up the state of the running cluster to a file.
+    #[command(
+        after_help = "Example:\n  clusterctl masters backup cluster.gantry\n  clusterctl masters backup - | ssh host 'cat > \
+                      cluster.gantry'\n\nThe file holds everything that the masters agree on: apps with their versions, \
+                      deployments, tasks, agents. It is verified while it is written. To start a cluster from it: \
+                      clusterctl masters restore."
+    )]
+    Backup(BackupArgs),
+    /// Restore a backup as the first master of a new cluster. Works offline, on files.
+    #[command(
+        after_help = "Example:\n  clusterctl masters restore cluster.gantry --name m1 --data-dir /var/lib/gantry\n\nUse it when \
+                      every master is lost; if one survives, see clusterctl masters recover. Changes made after the backup are \
+                      lost: tasks that were started later are stopped when their agents reconnect. The old masters must be \
+                      stopped and never started again; agents that have seen the new cluster reject them."
+    )]
+    Restore(RestoreArgs),
+    /// Turn the last surviving master into a single-master cluster. Works offline, on files.
+    #[command(
+        after_help = "Example:\n  clusterctl masters recover --name m1 --data-dir /var/lib/gantry --yes\n\n\
+                            Use it when a majority of the masters is permanently lost. If a majority can still \
+                            be started, start it instead: no change is lost, and a dead master is replaced \
+                            with clusterctl master --join. A single survivor may lack changes that the \
+                            others had acknowledged. If several survive, recover the one that was up last."
+    )]
+    Recover(RecoverArgs),
 }
 
 #[derive(Debug, Args)]
@@ -46,7 +71,7 @@ pub struct BackupArgs {
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// File that `clusterctl backup` wrote; or, if all machines are lost, the target of `clusterctl backups enable`.
+    /// File that `clusterctl masters backup` wrote; or, if all machines are lost, the target of `clusterctl backups enable`.
     pub file: PathBuf,
     /// With a target: restore the cluster as of this time [default: the latest backups].
     #[arg(long, value_name = "TIME", value_parser = super::backups::past_time)]

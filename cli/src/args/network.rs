@@ -5,7 +5,8 @@ use clap::Subcommand;
 #[derive(Debug, Subcommand)]
 pub enum NetworkVerb {
     /// Show the machines on the network, and the addresses of apps and services. This is the default.
-    #[command(after_help = "Example:\n  clusterctl network status")]
+    #[command(after_help = "Example:\n  clusterctl network show")]
+    #[command(name = "show", alias = "status")]
     Status,
     /// Turn on the cluster network and service addresses on all machines.
     #[command(after_help = "\

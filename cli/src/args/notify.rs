@@ -11,28 +11,28 @@ pub enum NotifyVerb {
     /// Add a channel that is told of problems, or a URL that is pinged while all is well.
     #[command(after_help = "\
 Example:
-  clusterctl notify add https://ntfy.example.com/ops
-  clusterctl notify add https://chat.example.com/hooks/KEY --kind mattermost --group /shop --releases
-  clusterctl notify add 'smtp://USER:PASSWORD@mail.example.com?from=gantry@example.com&to=ops@example.com'
-  clusterctl notify add https://ping.example.com/KEY --kind heartbeat")]
+  clusterctl alerts add https://ntfy.example.com/ops
+  clusterctl alerts add https://chat.example.com/hooks/KEY --kind mattermost --group /shop --releases
+  clusterctl alerts add 'smtp://USER:PASSWORD@mail.example.com?from=gantry@example.com&to=ops@example.com'
+  clusterctl alerts add https://ping.example.com/KEY --kind heartbeat")]
     Add(Box<ChannelArgs>),
     /// List channels and silences.
-    #[command(after_help = "Example:\n  clusterctl notify list")]
+    #[command(after_help = "Example:\n  clusterctl alerts list")]
     List,
     /// Send a test message.
-    #[command(after_help = "Example:\n  clusterctl notify test slack")]
+    #[command(after_help = "Example:\n  clusterctl alerts test slack")]
     Test {
         /// Name of the channel.
         name: String,
     },
     /// Remove a channel.
-    #[command(after_help = "Example:\n  clusterctl notify remove slack")]
+    #[command(after_help = "Example:\n  clusterctl alerts remove slack")]
     Remove {
         /// Name of the channel.
         name: String,
     },
     /// Hold back new notifications for a while. Problems that outlast the silence are sent then.
-    #[command(after_help = "Example:\n  clusterctl notify silence /shop --for 2h")]
+    #[command(after_help = "Example:\n  clusterctl alerts silence /shop --for 2h")]
     Silence {
         /// App, job, group or machine; / for everything.
         subject: String,
@@ -41,7 +41,7 @@ Example:
         length: Duration,
     },
     /// End a silence early.
-    #[command(after_help = "Example:\n  clusterctl notify unsilence /shop")]
+    #[command(after_help = "Example:\n  clusterctl alerts unsilence /shop")]
     Unsilence {
         /// App, job, group or machine.
         subject: String,

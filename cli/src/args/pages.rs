@@ -6,10 +6,8 @@ use clap::{Subcommand, ValueEnum};
 
 #[derive(Debug, Subcommand)]
 pub enum PageVerb {
-    /// Answer the HTTP routes of an app or group with a 503 page. Its tasks keep running.
-    #[command(
-        after_help = "Example:\n  clusterctl maintenance /shop on --allow 203.0.113.7\n  clusterctl maintenance /shop off"
-    )]
+    /// Earlier spelling of `maintenance-mode enable` and `disable`.
+    #[command(hide = true)]
     Maintenance {
         /// The app or group; / for all.
         app: String,
@@ -22,8 +20,8 @@ pub enum PageVerb {
         #[arg(long, value_name = "FILE")]
         page: Option<PathBuf>,
     },
-    /// Replace the load balancer's error page for an app or group.
-    #[command(after_help = "Example:\n  clusterctl error-page /shop error.html")]
+    /// Earlier spelling of `error-pages set` and `remove`.
+    #[command(hide = true)]
     ErrorPage {
         /// The app or group; / also covers hosts without a route.
         app: String,

@@ -9,7 +9,7 @@ use super::access::{maximum, maximum_size};
 #[derive(Debug, Subcommand)]
 pub enum QuotaVerb {
     /// List groups with what their tasks hold, their guarantees and their maxima.
-    #[command(after_help = "Example:\n  clusterctl quota list\n  clusterctl quota list /research")]
+    #[command(after_help = "Example:\n  clusterctl quotas list\n  clusterctl quotas list /research")]
     List {
         /// Only this group, and those in and around it.
         #[arg(default_value = "/")]
@@ -20,14 +20,14 @@ pub enum QuotaVerb {
     /// Change the quota of a group. Amounts that you omit stay as they are; `none` removes one.
     #[command(after_help = "\
 Example:
-  clusterctl quota set /research --guarantee-cpus 16 --max-cpus 64 --max-mem 256G
-  clusterctl quota set /research --max-mem none
+  clusterctl quotas set /research --guarantee-cpus 16 --max-cpus 64 --max-mem 256G
+  clusterctl quotas set /research --max-mem none
 
 Other groups may borrow an unused guarantee; their tasks are evicted when the group needs it.
 Work that would exceed a maximum waits in the queue. Lowering a maximum stops no task.")]
     Set(Box<QuotaArgs>),
     /// Remove the quota of a group. The maxima of its parent groups still apply.
-    #[command(after_help = "Example:\n  clusterctl quota remove /research")]
+    #[command(after_help = "Example:\n  clusterctl quotas remove /research")]
     Remove {
         /// Group, for example /research.
         group: String,

@@ -5,7 +5,7 @@ use clap::Args;
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct ReleaseArgs {
-    /// Describe the release. `clusterctl versions` shows the first line, with your name and the Git commit.
+    /// Describe the release. `clusterctl releases list` shows the first line, with your name and the Git commit.
     #[arg(long, short, value_parser = first_line, value_name = "TEXT")]
     pub message: Option<String>,
 }

@@ -9,13 +9,14 @@ use super::{CreateTokenArgs, duration};
 
 #[derive(Debug, Subcommand)]
 pub enum RemoteVerb {
-    /// Save clusters under names, switch between them, and share access.
-    #[command(after_help = "Example:\n  clusterctl context use staging")]
+    /// Save clusters under names, switch, and share access.
+    #[command(after_help = "Example:\n  clusterctl contexts use staging")]
+    #[command(name = "contexts", alias = "context")]
     Context {
         #[command(subcommand)]
         verb: Option<ContextVerb>,
     },
-    /// Print the API's address, the CA's file and a token as shell variables, for curl and other clients.
+    /// Print the API's address, CA and a token for other clients.
     #[command(
         after_help = "Example:\n  clusterctl env\n\nTo use the variables:\n  eval \"$(clusterctl env)\"\n  curl --cacert \"$GANTRY_CA\" \
                       --oauth2-bearer \"$GANTRY_TOKEN\" \"$GANTRY_URL/v2/apps\"\n\nThe token is your own. If you need none, like root \
@@ -46,7 +47,7 @@ pub enum RemoteVerb {
         #[arg(required = true, value_parser = port_pair, value_name = "[LOCAL:]PORT")]
         ports: Vec<(u16, u16)>,
     },
-    /// List machines, check them, replace or remove one, or see what the loss of one would do.
+    /// List, check, replace or remove machines.
     #[command(
         after_help = "Example:\n  clusterctl machines\n  clusterctl machines replace node-3 ssh://root@node-4"
     )]
@@ -94,17 +95,17 @@ pub struct RebootArgs {
 #[derive(Debug, Subcommand)]
 pub enum ContextVerb {
     /// List contexts (the default).
-    #[command(after_help = "Example:\n  clusterctl context list", alias = "ls")]
+    #[command(after_help = "Example:\n  clusterctl contexts list", alias = "ls")]
     List,
     /// Make a context the current one.
-    #[command(after_help = "Example:\n  clusterctl context use staging")]
+    #[command(after_help = "Example:\n  clusterctl contexts use staging")]
     Use {
         /// Its name, or `local` for the cluster on this machine.
         name: String,
     },
     /// Save a running cluster as a context, and make it the current one.
     #[command(
-        after_help = "Example:\n  clusterctl context add prod ssh://root@a ssh://root@b\n\nOver SSH it needs root or sudo, and \
+        after_help = "Example:\n  clusterctl contexts add prod ssh://root@a ssh://root@b\n\nOver SSH it needs root or sudo, and \
                             creates an admin token. Over HTTPS, run `clusterctl login` next."
     )]
     Add {
@@ -119,8 +120,8 @@ pub enum ContextVerb {
     },
     /// Create an access token, and print it in one string with the addresses and the CA.
     #[command(
-        after_help = "Example:\n  clusterctl context share deploy --name ci --group /shop\n\nThe string is a secret. A \
-                            colleague passes it to `clusterctl context import`, and a CI job sets it as CLUSTERCTL_CONTEXT."
+        after_help = "Example:\n  clusterctl contexts share deploy --name ci --group /shop\n\nThe string is a secret. A \
+                            colleague passes it to `clusterctl contexts import`, and a CI job sets it as CLUSTERCTL_CONTEXT."
     )]
     Share {
         #[command(flatten)]
@@ -129,14 +130,22 @@ pub enum ContextVerb {
         #[arg(long, value_delimiter = ',', value_name = "ADDRESS")]
         via: Vec<String>,
     },
-    /// Save the string of `context share` from standard input, and make it the current context.
-    #[command(after_help = "Example:\n  clusterctl context import prod")]
+    /// Save the string of `contexts share` from standard input, and make it the current context.
+    #[command(after_help = "Example:\n  clusterctl contexts import prod")]
     Import {
         /// Name of the context. [default: that in the string]
         name: Option<String>,
     },
+    /// Rename a context. Compose files that name it in `x-context` have to follow.
+    #[command(after_help = "Example:\n  clusterctl contexts rename node-1 prod")]
+    Rename {
+        /// Its name.
+        name: String,
+        /// Its new name.
+        new_name: String,
+    },
     /// Forget a context. The cluster is unchanged, and the token stays valid.
-    #[command(after_help = "Example:\n  clusterctl context remove staging", alias = "rm")]
+    #[command(after_help = "Example:\n  clusterctl contexts remove staging", alias = "rm")]
     Remove {
         /// Its name.
         name: String,

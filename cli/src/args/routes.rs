@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use super::ListArgs;
 
 #[derive(Debug, Args)]
+#[command(after_help = "Example:\n  clusterctl routes /shop\n  clusterctl routes --local-ca > ca.pem")]
 pub struct RoutesArgs {
     /// Only the routes of this app or group.
     pub app: Option<String>,

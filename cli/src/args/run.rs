@@ -81,11 +81,11 @@ pub struct RunArgs {
     /// Also use what services have reserved and are not using. The run is evicted and queued again when they need the memory.
     #[arg(long, conflicts_with_all = DEFINED)]
     pub best_effort: bool,
-    /// Id of the job, which is then kept. Without this option the job is removed after its run, with --detach when its results expire.
+    /// Id of the job, which is then kept. Without this option the job is removed after its run, with --no-wait when its results expire.
     #[arg(long, conflicts_with_all = DEFINED, value_name = "JOB")]
     pub name: Option<String>,
     /// Return as soon as the run is created.
-    #[arg(long)]
+    #[arg(long = "no-wait", alias = "detach")]
     pub detach: bool,
     /// Also wait for the runs of dependent jobs that this run triggers, and fail unless all of them succeed.
     #[arg(long, conflicts_with = "detach")]

@@ -15,7 +15,7 @@ pub struct TlsArgs {
     /// migrate a cluster) or `require`. Defaults to the last `prefer` or `require` that was set, or to `require` with --token.
     #[arg(long, value_name = "MODE")]
     pub tls: Option<TlsMode>,
-    /// Join token from `clusterctl token create`, for a cluster with TLS. Only needed until the machine has joined.
+    /// Join token from `clusterctl tokens create`, for a cluster with TLS. Only needed until the machine has joined.
     #[arg(long, value_name = "TOKEN")]
     pub token: Option<JoinToken>,
     /// Configuration file with one `option = value` per line; - reads standard input. Command-line options take precedence.
@@ -44,7 +44,7 @@ pub enum CaVerb {
     /// Save the keys of the cluster, which no backup contains. Reads a master's data directory.
     #[command(
         after_help = "Example:\n  clusterctl ca export-key cluster-key.pem --data-dir /var/lib/gantry\n\nWith this file \
-                            and a backup, `clusterctl restore` brings the cluster back. Anyone who has it can join as a master."
+                            and a backup, `clusterctl masters restore` brings the cluster back. Anyone who has it can join as a master."
     )]
     ExportKey {
         /// File to write; only you can read it.

@@ -58,7 +58,7 @@ pub enum VolumesVerb {
         #[arg(long = "for", value_name = "APP|VOLUME")]
         volume: Option<String>,
         /// Don't wait until the task is healthy.
-        #[arg(long)]
+        #[arg(long = "no-wait", alias = "detach")]
         detach: bool,
     },
     /// Write the volumes of an instance to a tar archive, and stop its task meanwhile. Also takes a copy that is set aside.
@@ -100,7 +100,7 @@ pub enum VolumesVerb {
         #[arg(long, value_name = "HOST|ID")]
         to: Option<String>,
         /// Don't wait until the task is healthy.
-        #[arg(long)]
+        #[arg(long = "no-wait", alias = "detach")]
         detach: bool,
     },
     /// Move the volumes of an instance to another agent, with a short stop of its task.
@@ -115,7 +115,7 @@ pub enum VolumesVerb {
         #[arg(long, value_name = "HOST|ID")]
         to: Option<String>,
         /// Return as soon as the move has begun.
-        #[arg(long)]
+        #[arg(long = "no-wait", alias = "detach")]
         detach: bool,
     },
     /// Keep a copy of volumes on another machine, and update it every minute.
@@ -127,7 +127,7 @@ pub enum VolumesVerb {
     Mirror(MirrorArgs),
     /// Start apps from the mirror of their volumes. Says first which writes that loses.
     #[command(
-        after_help = "Example:\n  clusterctl volumes failover /db --dry-run\n  clusterctl volumes failover /db --machine-is-off\n\n\
+        after_help = "Example:\n  clusterctl volumes failover /db --plan\n  clusterctl volumes failover /db --machine-is-off\n\n\
                       The old machine's copy is set aside until you delete it."
     )]
     Failover(FailoverArgs),
@@ -178,7 +178,7 @@ pub struct MirrorArgs {
     #[arg(long, conflicts_with_all = ["every", "max_pause", "to"])]
     pub off: bool,
     /// Don't wait for the first snapshot.
-    #[arg(long)]
+    #[arg(long = "no-wait", alias = "detach")]
     pub detach: bool,
 }
 
@@ -193,12 +193,12 @@ pub struct FailoverArgs {
     #[arg(long)]
     pub force: bool,
     /// Only say what would be lost.
-    #[arg(long)]
+    #[arg(long = "plan", alias = "dry-run")]
     pub dry_run: bool,
     /// Don't ask.
     #[arg(long, short)]
     pub yes: bool,
     /// Don't wait until the tasks are healthy.
-    #[arg(long)]
+    #[arg(long = "no-wait", alias = "detach")]
     pub detach: bool,
 }

@@ -44,6 +44,14 @@ use NamedThing::{
 const NAMED: &[(&str, &str, &[NamedThing])] = &[
     ("status", "app", &[App]),
     ("show", "app", &[App]),
+    ("apps", "app", &[App]),
+    ("apps", "ids", &[App]),
+    ("releases", "app", &[App]),
+    ("maintenance-mode", "app", &[App]),
+    ("error-pages", "app", &[App]),
+    ("queue", "app", &[App]),
+    ("deployments", "deployment", &[Deployment]),
+    ("jobs", "job", &[Job]),
     ("tasks", "app", &[App]),
     ("routes", "app", &[App]),
     ("maintenance", "app", &[App]),
@@ -78,13 +86,13 @@ const NAMED: &[(&str, &str, &[NamedThing])] = &[
     ("backups", "to", &[Agent]),
     ("masters", "name", &[Master]),
     ("masters", "to", &[Master]),
-    ("token", "id", &[JoinToken]),
-    ("token", "token", &[AccessToken, JoinToken]),
-    ("token", "group", &[Group]),
-    ("policy", "group", &[Group, Policy]),
-    ("quota", "group", &[Group]),
+    ("tokens", "id", &[JoinToken]),
+    ("tokens", "token", &[AccessToken, JoinToken]),
+    ("tokens", "group", &[Group]),
+    ("policies", "group", &[Group, Policy]),
+    ("quotas", "group", &[Group]),
     ("usage", "group", &[Group]),
-    ("secret", "name", &[Secret]),
+    ("secrets", "name", &[Secret]),
 ];
 /// What the arguments of `remove --group` can name.
 const REMOVED_GROUPS: &[NamedThing] = &[Group];
@@ -211,7 +219,7 @@ fn named_word<'w>(cli: &Command, words: &'w [String]) -> Option<NamedWord<'w>> {
         } else if word.len() > 1 && word.starts_with('-') {
             let given = option_named(command, word)?;
             global.extend(given.is_global_set().then_some(word.as_str()));
-            removes_groups |= verb == Some("remove") && word == "--group";
+            removes_groups |= command.get_name() == "remove" && word == "--group";
             option = Some(given).filter(|given| given.get_action().takes_values() && !word.contains('='));
         } else if let Some(found) = command.find_subcommand(word) {
             verb = verb.or(Some(found.get_name()));
@@ -275,14 +283,14 @@ mod tests {
             ("clusterctl logs /shop/web --container ", &[Container]),
             ("clusterctl logs -n ", &[]),
             ("clusterctl logs --fol", &[]),
-            ("clusterctl queue --retry ", &[App]),
-            ("clusterctl jobs --start rep", &[Job]),
+            ("clusterctl queue retry ", &[App]),
+            ("clusterctl jobs start rep", &[Job]),
             ("clusterctl agents drain no", &[Agent]),
             ("clusterctl agents ", &[]),
             ("clusterctl masters transfer ", &[Master]),
-            ("clusterctl token revoke ", &[AccessToken, JoinToken]),
-            ("clusterctl token create deploy --group /", &[Group]),
-            ("clusterctl secret put shop/KEY ", &[]),
+            ("clusterctl tokens revoke ", &[AccessToken, JoinToken]),
+            ("clusterctl tokens create deploy --group /", &[Group]),
+            ("clusterctl secrets put shop/KEY ", &[]),
             ("clusterctl exec /shop/web -- ca", &[]),
             ("clusterctl deploy web", &[]),
             ("clusterctl sta", &[]),

@@ -31,7 +31,7 @@ const FOREIGN_VERBS: &[(&[&str], &str)] = &[
     ),
     (
         &["edit", "export"],
-        "`clusterctl show APP > app.json` writes the definition of an app to a file, which `clusterctl deploy app.json` takes",
+        "`clusterctl apps show APP > app.json` writes the definition of an app to a file, which `clusterctl deploy app.json` takes",
     ),
     (&["describe", "inspect", "info"], "`clusterctl status APP` says how an app is doing, and why"),
     (
@@ -43,11 +43,11 @@ const FOREIGN_VERBS: &[(&[&str], &str)] = &[
         &["rollout", "revert", "undo"],
         "`clusterctl rollback APP` rolls back, and `clusterctl restart APP` replaces all tasks",
     ),
-    (&["history"], "`clusterctl versions APP` lists the versions of an app"),
+    (&["history"], "`clusterctl releases list APP` lists the versions of an app"),
     (&["sh", "shell", "ssh"], "`clusterctl exec APP -- sh` opens a shell in a task"),
     (
         &["node", "nodes", "cordon", "drain", "uncordon"],
-        "`clusterctl agents` lists the machines, and `clusterctl agents drain HOST` empties one",
+        "`clusterctl machines` lists the machines, and `clusterctl agents drain HOST` empties one",
     ),
     (&["server", "manager", "operator"], "`clusterctl masters` lists the masters"),
     (&["swarm"], "`clusterctl init --ip IP` starts a cluster, and prints the command with which others join"),
@@ -55,7 +55,7 @@ const FOREIGN_VERBS: &[(&[&str], &str)] = &[
     (&["stats"], "`clusterctl top` shows which agents and tasks use the most"),
     (
         &["version"],
-        "`clusterctl --version` prints the version of this program, and `clusterctl versions APP` those of an app",
+        "`clusterctl --version` prints the version of this program, and `clusterctl releases list APP` those of an app",
     ),
 ];
 
@@ -75,7 +75,7 @@ const COMPOSE_VERBS: &[(&[&str], &str)] = &[
 ];
 
 /// What takes the place of `token reset`.
-const RESET_TOKEN: &str = "`clusterctl token create admin` replaces a lost token. On the machine of the leading master root needs \
+const RESET_TOKEN: &str = "`clusterctl tokens create admin` replaces a lost token. On the machine of the leading master root needs \
                            none for it";
 
 fn is_negative(arg: &str) -> bool {
@@ -116,7 +116,9 @@ pub fn add_tip(error: &mut clap::Error, args: &[OsString], cli: &Command) {
     let tip = match verb_place(args, cli).filter(|own| Some(*own) < place) {
         Some(own) if args[own] == "compose" => tip_among(COMPOSE_VERBS),
         // Below a verb of ours, as in `agents ls`, the word has another meaning.
-        Some(own) => (args[own] == "token" && verb == "reset").then_some(RESET_TOKEN),
+        Some(own) => {
+            ((args[own] == "token" || args[own] == "tokens") && verb == "reset").then_some(RESET_TOKEN)
+        }
         None => tip_among(FOREIGN_VERBS),
     };
     if let Some(tip) = tip {
@@ -192,7 +194,7 @@ mod tests {
 
     #[test]
     fn token_reset_leads_to_a_new_token() {
-        let error = error_of("clusterctl token reset");
+        let error = error_of("clusterctl tokens reset");
         assert!(error.contains(RESET_TOKEN) && !error.contains("similar"), "{error}");
         assert!(!error_of("clusterctl ca reset").contains("lost token"));
         let created = Cli::command().try_get_matches_from(["clusterctl", "token", "create", "admin"]);

@@ -2,6 +2,9 @@
 
 pub mod completion;
 pub mod foreign_verbs;
+pub mod help;
 pub mod known_names;
 pub mod reference;
 pub mod settings;
+#[cfg(test)]
+mod tests;

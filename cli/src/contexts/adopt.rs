@@ -22,7 +22,7 @@ pub async fn add_machines(name: &str, machines: &[String], just_installed: bool)
     let saved = find(name)?;
     ensure!(
         saved.as_ref().is_none_or(|saved| saved.cluster_id.is_some()),
-        "the context {name} exists: choose another name, or run `clusterctl context remove {name}`"
+        "the context {name} exists: choose another name, or run `clusterctl contexts remove {name}`"
     );
     let mut context = saved.unwrap_or_else(|| Context { name: name.to_owned(), ..Context::default() });
     let mut master = None;

@@ -110,7 +110,7 @@ impl Context {
         let json = text.strip_prefix(SHARED_PREFIX).and_then(|rest| BASE64_URL_SAFE_NO_PAD.decode(rest).ok());
         let context: Self = json
             .and_then(|json| serde_json::from_slice(&json).ok())
-            .context("this is not the whole string that `clusterctl context share deploy` prints")?;
+            .context("this is not the whole string that `clusterctl contexts share deploy` prints")?;
         context.addresses()?;
         Ok(Self { machines: Vec::new(), ..context })
     }
@@ -175,7 +175,7 @@ impl Saved {
     pub fn get(&mut self, name: &str) -> anyhow::Result<&mut Context> {
         check_name(name)?;
         let found = self.contexts.iter_mut().find(|context| context.name == name);
-        found.with_context(|| format!("there is no context {name}; `clusterctl context list` shows them"))
+        found.with_context(|| format!("there is no context {name}; `clusterctl contexts list` shows them"))
     }
 
     /// Adds or replaces a context, and makes it the current one.

@@ -156,7 +156,7 @@ async fn announce_when_up(args: &DevArgs, data_dir: &DevDataDir, masters: &[Mast
     let mut text = banner::text(&addresses, args.agents, &runtimes, data_dir, is_root);
     if let Some(name) = crate::contexts::Saved::load().ok().and_then(|saved| saved.current) {
         text += &format!(
-            "\nCommands go to the context {name}, not here, until you run `clusterctl context use local`."
+            "\nCommands go to the context {name}, not here, until you run `clusterctl contexts use local`."
         );
     }
     terminal::announce(&text);

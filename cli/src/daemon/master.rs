@@ -105,7 +105,7 @@ pub fn check(args: &MasterArgs) -> anyhow::Result<TlsMode> {
     if exposure.is_err() && lacks_token {
         bail!(
             "the data directory {} is empty, so this master has to join the cluster, for which it needs a token: run \
-             `clusterctl token create master` on the machine of another master, and start this one with --token TOKEN, \
+             `clusterctl tokens create master` on the machine of another master, and start this one with --token TOKEN, \
              or with `token = TOKEN` in its settings. If the cluster has no TLS, start it with --insecure",
             args.data_dir.display()
         );

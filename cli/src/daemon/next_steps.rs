@@ -87,7 +87,7 @@ impl fmt::Display for NextSteps {
             others.join("\n  ")
         )?;
         if others.iter().any(|line| line.ends_with(TOKEN_OPTION)) {
-            write!(f, "\nEach with a TOKEN of its own, which `clusterctl token create master` prints.")?;
+            write!(f, "\nEach with a TOKEN of its own, which `clusterctl tokens create master` prints.")?;
         }
         Ok(())
     }
@@ -172,7 +172,7 @@ mod tests {
             let steps = NextSteps::on_machine(|own| own == ip, Some(ip), "m1", dir, mode, &former);
             assert_eq!(steps.first.ends_with(" --insecure"), is_insecure, "{steps}");
             assert!(steps.others[0].ends_with(":53 --join 10.0.0.1:5050 --token TOKEN"), "{steps}");
-            assert!(steps.to_string().contains("clusterctl token create master"), "{steps}");
+            assert!(steps.to_string().contains("clusterctl tokens create master"), "{steps}");
         }
     }
 

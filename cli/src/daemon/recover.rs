@@ -27,7 +27,7 @@ pub fn run(output: Output, args: RecoverArgs) -> anyhow::Result<ExitCode> {
              by them are ended.\n  - While a majority of the masters can be started, start it instead.\n  - If \
              several masters survive, recover the one that was up last; the others join it with empty \
              directories.\n  - None of the other masters may be started again with its old directory.\nIf that \
-             is what you want:\n  clusterctl recover {again} --yes",
+             is what you want:\n  clusterctl masters recover {again} --yes",
             YELLOW.render(),
             YELLOW.render_reset()
         ));

@@ -65,8 +65,8 @@ pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {
     }
     let agents = match args.new_ca {
         true => {
-            "Restart each agent with a new token (`clusterctl token create agent`). Secrets are still listed, but cannot be \
-             read: put each one again (`clusterctl secret put NAME`) before its tasks are replaced."
+            "Restart each agent with a new token (`clusterctl tokens create agent`). Secrets are still listed, but cannot be \
+             read: put each one again (`clusterctl secrets put NAME`) before its tasks are replaced."
         }
         false if is_target => super::lost_cluster::next(mode),
         false => "Agents that know one of the addresses come by themselves.",

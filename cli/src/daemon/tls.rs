@@ -73,7 +73,7 @@ pub async fn print_first_tokens(cluster: &MasterContext, dir: &Path) -> anyhow::
     ));
     if !std::io::stdout().is_terminal() {
         terminal::announce(&format!(
-            "Other machines join {rpc} with a token: `clusterctl token create master` or `agent`"
+            "Other machines join {rpc} with a token: `clusterctl tokens create master` or `agent`"
         ));
         return Ok(());
     }
@@ -82,7 +82,7 @@ pub async fn print_first_tokens(cluster: &MasterContext, dir: &Path) -> anyhow::
     terminal::announce(&format!(
         "This cluster uses TLS. Within a day, other machines join it with\n  clusterctl master --join {rpc} --token \
          {master} ... (one master)\n  clusterctl agent --masters {rpc} --token {agent} ... (any number)\nMore tokens, \
-         and those of people and programs: `clusterctl token create --help`"
+         and those of people and programs: `clusterctl tokens create --help`"
     ));
     Ok(())
 }

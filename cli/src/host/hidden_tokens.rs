@@ -53,7 +53,7 @@ mod tests {
         for (line, expected) in [
             ("clusterctl agent --token abc --ip 10.0.0.1 ", vec!["abc"]),
             ("clusterctl master --token=abc --tls require --token de ", vec!["abc", "de"]),
-            ("clusterctl token --tokens x --token ", vec![""]),
+            ("clusterctl tokens --tokens x --token ", vec![""]),
             ("clusterctl apps ", vec![]),
         ] {
             let found = tokens(line.replace(' ', "\0").as_bytes());

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, bail, ensure};
-use api::{MachineInfo, MachineList, NetworkStatus, RouteList};
+use api::{MachineInfo, MachineList, MachineState, NetworkStatus, RouteList};
 use spec::wire::is_public_ip;
 
 use super::cluster::current_context;
@@ -56,7 +56,8 @@ pub fn run(client: &ClientArgs, open_firewall: bool) -> anyhow::Result<()> {
     check_cluster(first, &machines, &[], open_firewall)?;
     let ClusterView { agents, masters, .. } = first.view()?;
     for machine in MachineList::of(agents, masters).machines {
-        let is_up = machine.state != "down" && machine.master.is_none_or(|it| it.reachable != Some(false));
+        let is_up = machine.state() != MachineState::Down
+            && machine.master.is_none_or(|it| it.reachable != Some(false));
         ensure!(
             is_up,
             "{} does not respond to the leader; `clusterctl status` says what to do",
@@ -148,8 +149,8 @@ pub fn nodes<'a>(view: &ClusterView, examined: &'a [Machine], others: &'a [Machi
             machine.facts.agent.or(machine.facts.master_rpc.map(|rpc| rpc.ip())) == Some(ip)
         };
         let (own, other) = (examined.iter().find(is_it), others.iter().find(is_it));
-        if it.state == "down"
-            && (own.is_none() || all.iter().any(|new| new.ip == it.ip && new.state != "down"))
+        if it.state() == MachineState::Down
+            && (own.is_none() || all.iter().any(|new| new.ip == it.ip && new.state() != MachineState::Down))
         {
             return None;
         }

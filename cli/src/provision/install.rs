@@ -76,7 +76,7 @@ pub fn init(client: &ClientArgs, args: &InitArgs) -> anyhow::Result<()> {
     );
     ensure!(
         first.facts.is_first || !first.facts.is_installed(),
-        "{0} already belongs to a cluster. To use that one: `clusterctl context add NAME {0}`",
+        "{0} already belongs to a cluster. To use that one: `clusterctl contexts add NAME {0}`",
         first.ssh
     );
     // The agent is installed once the master works.
@@ -119,7 +119,7 @@ pub fn join(client: &ClientArgs, args: &JoinArgs) -> anyhow::Result<()> {
         "with ssh://, the context names the cluster: leave out its address, --token and --name"
     );
     let context = current_context(client)?
-        .context("there is no context to join: add one with `clusterctl context add NAME ssh://HOST`")?;
+        .context("there is no context to join: add one with `clusterctl contexts add NAME ssh://HOST`")?;
     let masters = if args.agent_only { 0 } else { MASTERS };
     let wishes = Wishes {
         switched_off: None,

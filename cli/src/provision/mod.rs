@@ -65,7 +65,7 @@ fn addresses_in(context: &Context) -> Vec<SshAddress> {
     context.machines.iter().filter_map(|machine| machine.ssh.parse().ok()).collect()
 }
 
-const NEEDS_ROOT: &str = "this needs an administrator's context, with root on the machines: clusterctl context add NAME ssh://root@HOST";
+const NEEDS_ROOT: &str = "this needs an administrator's context, with root on the machines: clusterctl contexts add NAME ssh://root@HOST";
 
 /// Fails unless a person agrees. Scripts agree with `flag`.
 fn require_consent(question: &str, flag: &str) -> anyhow::Result<()> {

@@ -5,7 +5,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use api::{ForecastList, IngressSettingsInfo, MachineChange, MachineInfo, MachineRemoval};
+use api::{
+    AgentPresence, ForecastList, IngressSettingsInfo, LossOutcome, MachineChange, MachineInfo,
+    MachineRemoval, MachineState, SchedulingState,
+};
 use client::{Method, StatusCode};
 
 use super::cluster::{Cluster, only};
@@ -47,8 +50,9 @@ pub fn replace(
     let context = context.context(NEEDS_ROOT)?;
     let new = Machine::inspect(ssh).context("nothing was changed")?;
     // A machine that was installed again has the name and the address of the old one.
-    let is_new =
-        |machine: &&MachineInfo| machine.state != "down" && new.facts.agent == machine.ip.parse().ok();
+    let is_new = |machine: &&MachineInfo| {
+        machine.state() != MachineState::Down && new.facts.agent == machine.ip.parse().ok()
+    };
     let (same, named): (Vec<_>, Vec<_>) = cluster.named(&args.machine).into_iter().partition(is_new);
     let has_replaced = |machine: &MachineInfo| machine.replaces.as_ref() == Some(&args.machine);
     if named.is_empty() && cluster.machines.machines.iter().find(is_new).is_some_and(has_replaced) {
@@ -75,7 +79,7 @@ pub fn replace(
     let old = &removal.machine;
     // The apps of a dead machine are down until then, and the installation takes a while.
     let evacuate = || {
-        if old.state == "down" || removal.is_off {
+        if old.state() == MachineState::Down || removal.is_off {
             removal.run(&cluster, true)?;
             removal.report("its volumes and tasks are on other machines");
         }
@@ -108,7 +112,7 @@ pub fn replace(
     };
     let mut members = addresses_in(context);
     members.retain(|member| {
-        old.state != "down" && !removal.is_off || Some(member) != cluster.ssh_of(old).as_ref()
+        old.state() != MachineState::Down && !removal.is_off || Some(member) != cluster.ssh_of(old).as_ref()
     });
     install::add_to(&context.name, &members, std::slice::from_ref(&new), wishes, evacuate)?;
 
@@ -116,7 +120,8 @@ pub fn replace(
         (Cluster::connect(client, false).context(UNFINISHED)?, Machine::inspect(ssh)?.facts.agent);
     let mut successors =
         cluster.machines.machines.iter().filter(|it| it.id != old.id && it.ip.parse().ok() == ip);
-    let successor = successors.find(|it| it.state != "down").context("the new machine does not respond")?;
+    let successor =
+        successors.find(|it| it.state() != MachineState::Down).context("the new machine does not respond")?;
     let change = serde_json::json!(MachineChange { ssh: None, replaces: Some(args.machine.clone()) });
     cluster
         .call::<MachineInfo>(Method::PATCH, &format!("/v1/machines/{}", successor.id), Some(&change))
@@ -144,19 +149,23 @@ impl<'a> Removal<'a> {
             forecast => forecast?,
         };
         let removal = Self {
-            is_off: args.machine_is_off || machine.state == "down" && !args.yes,
+            is_off: args.machine_is_off || machine.state() == MachineState::Down && !args.yes,
             machine,
             args,
             successor,
         };
-        let (name, is_dead) = (&removal.machine.name, removal.machine.state == "down");
+        let (name, is_dead) = (&removal.machine.name, removal.machine.state() == MachineState::Down);
         let effects = forecasts
             .iter()
             .flat_map(|forecast| &forecast.effects)
             .filter(|effect| effect.name.starts_with('/'));
-        for effect in effects
-            .filter(|effect| is_dead && matches!(&*effect.outcome, "failsOver" | "doesNotFit" | "down"))
-        {
+        for effect in effects.filter(|effect| {
+            is_dead
+                && matches!(
+                    effect.outcome(),
+                    LossOutcome::FailsOver | LossOutcome::DoesNotFit | LossOutcome::Down
+                )
+        }) {
             removal.report(&format!("{} {}", effect.name, effect.text));
         }
         if !args.yes {
@@ -263,21 +272,21 @@ impl<'a> Removal<'a> {
 
     fn finish(&self, client: &ClientArgs) -> anyhow::Result<()> {
         let (cluster, old) = (Cluster::connect(client, false)?, &self.machine);
-        let was_cut_short = old.state == "down"
+        let was_cut_short = old.state() == MachineState::Down
             && old.unfinished.is_some()
             && old.master.is_none()
             && !self.args.machine_is_off;
         if was_cut_short
-            && old
-                .agent
-                .as_ref()
-                .is_some_and(|agent| agent.scheduling.state == "drained" && agent.presence != "lost")
+            && old.agent.as_ref().is_some_and(|agent| {
+                agent.scheduling.state() == SchedulingState::Drained
+                    && agent.presence() != AgentPresence::Lost
+            })
         {
             let _may_be_off = self.uninstall(&cluster);
         }
         self.run(&cluster, false)?;
         if old.agent.is_none()
-            && old.state != "down"
+            && old.state() != MachineState::Down
             && let Err(error) = self.uninstall(&cluster)
         {
             self.report(&format!("{error:#}. Run `systemctl disable --now gantry-master` there"));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use api::MachineState;
 
 use super::cluster::{Cluster, only};
 use super::machine::{Machine, UPGRADE_DIR, retry};
@@ -81,7 +82,7 @@ fn remove_dead(
 ) -> anyhow::Result<()> {
     let cluster = contexts::selected(client)?.and_then(|_| Cluster::connect(client, true).ok());
     let dead = cluster.and_then(|cluster| only(&cluster.named(&ssh.to_string()), "").ok());
-    let Some(dead) = dead.filter(|machine| machine.state == "down") else {
+    let Some(dead) = dead.filter(|machine| machine.state() == MachineState::Down) else {
         return Err(error.context("nothing was changed"));
     };
     let advice = format!(

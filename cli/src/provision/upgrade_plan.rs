@@ -5,7 +5,10 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use api::{AgentDetails, ClusterStatus, MasterDetails, ProblemInfo, VolumeInfo};
+use api::{
+    AgentDetails, AgentPresence, ClusterStatus, MasterDetails, MasterRole, ProblemInfo, ProblemSeverity,
+    VolumeInfo, VolumeState,
+};
 
 use super::layout::Facts;
 
@@ -139,7 +142,8 @@ impl Wellbeing {
     /// has had a snapshot since all services were `switched`.
     pub fn check_against(&self, before: &Self, switched: &Self, timeout: Duration) -> anyhow::Result<()> {
         let counts = |it: &&ProblemInfo| {
-            it.severity != "notice" && matches!(&*it.kind, "agent" | "app" | "route" | "volume")
+            it.severity() != ProblemSeverity::Notice
+                && matches!(&*it.kind, "agent" | "app" | "route" | "volume")
         };
         let is_known = |new: &ProblemInfo| {
             before
@@ -155,7 +159,7 @@ impl Wellbeing {
         let mirror_in = |other: &Self, volume: &VolumeInfo| {
             other.volumes.iter().find(|it| it.task_id == volume.task_id)?.mirror.clone()
         };
-        for volume in self.volumes.iter().filter(|volume| volume.state == "used") {
+        for volume in self.volumes.iter().filter(|volume| volume.state() == VolumeState::Used) {
             let Some(was) = mirror_in(before, volume).filter(|was| was.failure.is_none()) else { continue };
             let every = was.every_seconds.map_or(u64::MAX, u64::from);
             let is_due =
@@ -172,11 +176,13 @@ impl Wellbeing {
 }
 
 fn is_in_sync(master: &MasterDetails) -> bool {
-    master.role == "voter" && master.reachable == Some(true) && master.behind.unwrap_or(0) <= MAX_BEHIND
+    master.role() == MasterRole::Voter
+        && master.reachable == Some(true)
+        && master.behind.unwrap_or(0) <= MAX_BEHIND
 }
 
 pub fn is_connected(agent: &AgentDetails) -> bool {
-    agent.presence == "connected" && agent.silent_seconds.is_none()
+    agent.presence() == AgentPresence::Connected && agent.silent_seconds.is_none()
 }
 
 pub fn is_downgrade(from: &str, to: &str) -> bool {

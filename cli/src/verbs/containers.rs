@@ -1,6 +1,6 @@
 //! The containers of a pod or a job, as `status`, `logs` and `exec` name and choose them.
 
-use api::{AppOutline, ContainerState, JobInfo, OneApp};
+use api::{AppOutline, ContainerState, JobInfo, OneApp, TaskPhase};
 use base::ids::TaskId;
 use client::{MasterClient, app_path};
 use serde_json::Value;
@@ -88,14 +88,9 @@ fn choice(containers: &[OutlineContainer], chosen: Option<&str>) -> Option<Strin
     (!others.is_empty()).then(|| format!("using container {chosen}; --container selects another: {others}"))
 }
 
-/// Whether a task or a container in this state has been started, and so has a log.
-pub fn is_started(state: &str) -> bool {
-    !matches!(state, "TASK_CREATED" | "TASK_STAGING" | "TASK_STARTING")
-}
-
 /// Returns the state of the named container, or else that of its task. Init containers run while their task is still starting.
-pub fn state_of<'s>(task: &'s str, containers: &'s [ContainerState], name: Option<&str>) -> &'s str {
-    containers.iter().find(|one| Some(one.name.as_str()) == name).map_or(task, |one| &one.state)
+pub fn state_of(task: TaskPhase, containers: &[ContainerState], name: Option<&str>) -> TaskPhase {
+    containers.iter().find(|one| Some(one.name.as_str()) == name).map_or(task, ContainerState::state)
 }
 
 #[cfg(test)]

@@ -36,10 +36,13 @@ use self::cluster::{agents, backup, ca, events, masters, network, quotas, volume
 use self::listing::{read_known, show};
 use self::tasks::{exec, top};
 use self::uploads::images;
+use crate::args::notify::NotifyVerb;
+use crate::args::nouns::{RemoveArgs, TasksArgs};
 use crate::args::remote::{ContextVerb, RemoteVerb};
 use crate::args::{
-    AcmeVerb, AgentsVerb, CaVerb, ClientArgs, ComposeVerb, DeploymentsArgs, ImagesVerb, JobsArgs,
-    MastersVerb, NetworkVerb, Output, PolicyVerb, QueueArgs, QuotaVerb, TokenVerb, Verb, VolumesVerb,
+    AcmeVerb, AgentsVerb, CaVerb, ClientArgs, ComposeVerb, DeploymentsArgs, ImagesVerb, JobsArgs, ListArgs,
+    MastersVerb, NetworkVerb, Output, PolicyVerb, QueueArgs, QuotaVerb, SecretVerb, TokenVerb, Verb,
+    VolumesVerb,
 };
 use crate::connection;
 use crate::host::ended_by_signal::StopSignals;
@@ -126,7 +129,7 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         }
         Verb::Backup(_) => Some("interrupted; the backup is not complete"),
         Verb::Status { .. }
-        | Verb::Apps(_)
+        | Verb::Apps { .. }
         | Verb::Show { .. }
         | Verb::Tasks { .. }
         | Verb::Top
@@ -147,10 +150,10 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Masters { verb: None | Some(MastersVerb::List), .. }
         | Verb::Images { verb: None | Some(ImagesVerb::List), .. }
         | Verb::Volumes { verb: None | Some(VolumesVerb::List), .. }
-        | Verb::Policy { verb: PolicyVerb::Show { .. } }
-        | Verb::Quota { verb: QuotaVerb::List { .. } }
-        | Verb::Notify { verb: crate::args::notify::NotifyVerb::List }
-        | Verb::Token { verb: TokenVerb::List }
+        | Verb::Policy { verb: None | Some(PolicyVerb::Show { .. }) }
+        | Verb::Quota { verb: None | Some(QuotaVerb::List { .. }) }
+        | Verb::Notify { verb: None | Some(NotifyVerb::List) }
+        | Verb::Token { verb: None | Some(TokenVerb::List) }
         | Verb::Ca { verb: CaVerb::Show }
         | Verb::Jobs(JobsArgs { start: None, save: None, remove: None, .. })
         | Verb::Deployments(DeploymentsArgs { cancel: None, retry: None, .. }) => None,
@@ -171,6 +174,23 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
     }
 }
 
+const APP_NAMED_LIST: [&str; 2] = ["/v2/apps/list", "/v2/groups/list"];
+
+/// In `tasks list` the word stays the name that it was in earlier releases, if something at one of these paths has it.
+async fn or_list(
+    master: &MasterClient,
+    name: Option<String>,
+    says_list: bool,
+    paths: &[&str],
+) -> Option<String> {
+    for path in paths.iter().filter(|_| says_list && name.is_none()) {
+        if master.text_now(path).await.is_some() {
+            return Some("list".to_owned());
+        }
+    }
+    name
+}
+
 async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Result<ExitCode> {
     match verb {
         Verb::Compose { project, verb } => return compose::run(master, output, project, verb).await,
@@ -186,10 +206,10 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Rollback { app, version, plan, wait } => {
             return apps::rollback(master, output, &app, version, plan, &wait).await;
         }
-        Verb::Remove { ids, group: true, wipe, wait } => {
+        Verb::Remove(RemoveArgs { ids, group: true, wipe, wait }) => {
             return apps::remove_groups(master, output, &ids, wipe, &wait).await;
         }
-        Verb::Remove { ids, group: false, wipe, wait } => {
+        Verb::Remove(RemoveArgs { ids, group: false, wipe, wait }) => {
             return apps::remove(master, output, &ids, wipe, &wait).await;
         }
         Verb::Status { app, list } => {
@@ -199,17 +219,23 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Versions { app, list } => {
             show(output, list.watch, async || status::versions(master, output, &app).await).await?;
         }
-        Verb::Apps(list) => {
+        Verb::Apps { list, .. } => {
             let read = async || apps::list(master, output).await;
             show(output, list.watch, async || read_known(master, &read).await).await?;
         }
         Verb::Show { app } => apps::print_definition(master, &app).await?,
-        Verb::Tasks { app, list } => {
+        Verb::Tasks(listed) => {
+            let (TasksArgs { app, list }, says_list) = listed.into_args();
+            let app = or_list(master, app, says_list, &APP_NAMED_LIST).await;
             let read = async || tasks::list(master, output, app.as_deref()).await;
             show(output, list.watch, async || read_known(master, &read).await).await?;
         }
         Verb::Page(verb) => pages::run(master, output, verb).await?,
-        Verb::Routes(args) => routes::run(master, output, args).await?,
+        Verb::Routes(listed) => {
+            let (mut args, says_list) = listed.into_args();
+            args.app = or_list(master, args.app, says_list, &APP_NAMED_LIST).await;
+            routes::run(master, output, args).await?
+        }
         Verb::Network { verb } => network::run(master, output, verb.unwrap_or(NetworkVerb::Status)).await?,
         Verb::Ingress { verb } => routes::ingress(master, output, verb).await?,
         Verb::Acme { verb } => routes::acme(master, output, verb).await?,
@@ -224,7 +250,9 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Promote { app } => deployments::promote(master, output, &app).await?,
         Verb::Run(args) => return jobs::run::run(master, output, &args).await,
         Verb::Jobs(args) => jobs::jobs(master, output, args).await?,
-        Verb::Runs(args) => {
+        Verb::Runs(listed) => {
+            let (mut args, says_list) = listed.into_args();
+            args.id = or_list(master, args.id, says_list, &["/v1/jobs/list"]).await;
             show(output, args.list.watch, async || jobs::accounting::runs(master, output, &args).await)
                 .await?
         }
@@ -233,7 +261,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         }
         Verb::Stop { run } => jobs::stop(master, output, &run).await?,
         Verb::LogShipping { verb } => logs::shipping::run(master, output, verb).await?,
-        Verb::Logs(args) => logs::run(master, output, args).await?,
+        Verb::Logs(args) => logs::print(master, output, args, None).await?,
         Verb::Exec(args) => return exec::run(master, args).await,
         Verb::Attach(args) => return jobs::results::attach(master, output, &args.run).await,
         Verb::Collect(args) => return jobs::results::collect(master, &args).await,
@@ -254,12 +282,23 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Backups { verb } => cluster::backups::run(master, output, verb).await?,
         Verb::Backup(args) => backup::run(master, output, args).await?,
         Verb::Ca { verb } => ca::ca(master, output, verb).await?,
-        Verb::Token { verb } => tokens::run(master, output, verb).await?,
+        Verb::Token { verb } => tokens::run(master, output, verb.unwrap_or(TokenVerb::List)).await?,
         Verb::Login(args) => login::run(master, &args).await?,
-        Verb::Policy { verb } => access::policy(master, output, verb).await?,
-        Verb::Notify { verb } => cluster::notify::run(master, output, verb).await?,
-        Verb::Quota { verb } => quotas::run(master, output, verb).await?,
-        Verb::Secret { verb } => access::secret(master, output, verb).await?,
+        Verb::Policy { verb } => {
+            access::policy(master, output, verb.unwrap_or(PolicyVerb::Show { group: "/".into() })).await?
+        }
+        Verb::Notify { verb } => {
+            cluster::notify::run(master, output, verb.unwrap_or(NotifyVerb::List)).await?
+        }
+        Verb::Quota { verb } => {
+            quotas::run(
+                master,
+                output,
+                verb.unwrap_or(QuotaVerb::List { group: "/".into(), list: ListArgs { watch: false } }),
+            )
+            .await?
+        }
+        Verb::Secret { verb } => access::secret(master, output, verb.unwrap_or(SecretVerb::List)).await?,
         Verb::Audit(args) => access::audit(master, output, &args).await?,
         Verb::Remote(RemoteVerb::Ui { port, no_browser }) => {
             access::ui::run(master, port, no_browser).await?
@@ -284,6 +323,9 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         | Verb::Completions { .. }
         | Verb::Complete { .. }
         | Verb::Reference
+        | Verb::Releases(_)
+        | Verb::MaintenanceMode(_)
+        | Verb::ErrorPages(_)
         | Verb::Slurm(_)
         | Verb::ServeIngress { .. }
         | Verb::WireguardTunnel { .. }

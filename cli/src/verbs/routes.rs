@@ -81,7 +81,7 @@ async fn routes_now(master: &MasterClient, id: &str) -> RouteList {
 }
 
 fn maintenance_effect(id: &str) -> String {
-    format!("visitors get 503 until `clusterctl maintenance {id} off`")
+    format!("visitors get 503 until `clusterctl maintenance-mode disable {id}`")
 }
 
 pub fn maintenance_note(route: &RouteInfo) -> Option<String> {

@@ -78,7 +78,7 @@ fn a_backup_of_a_running_cluster_can_be_restored() {
     let text = cluster.dir.path().join("second.gantry");
     cluster.run(&["backup", text.to_str().unwrap()], "").expect_exit(
         0,
-        &["checked", "clusterctl restore", &id],
+        &["checked", "clusterctl masters restore", &id],
         &[],
     );
     cluster.run(&["backup", text.to_str().unwrap(), "--force"], "").expect_exit(0, &["checked"], &[]);

@@ -6,7 +6,7 @@ mod copy;
 mod escapes;
 mod exec;
 mod failover;
-mod log_order;
+mod logs;
 mod pods;
 mod priorities;
 mod program;

@@ -21,7 +21,7 @@ const VERBS: [&str; 48] = [
     "apply",
     "status",
     "apps",
-    "show",
+    "machines",
     "tasks",
     "routes",
     "ingress",
@@ -35,7 +35,7 @@ const VERBS: [&str; 48] = [
     "queue",
     "scale",
     "restart",
-    "versions",
+    "releases",
     "rollback",
     "remove",
     "kill",
@@ -49,15 +49,15 @@ const VERBS: [&str; 48] = [
     "cp",
     "events",
     "masters",
-    "backup",
-    "restore",
-    "recover",
+    "backups",
+    "alerts",
+    "contexts",
     "ca",
-    "token",
+    "tokens",
     "login",
-    "policy",
-    "quota",
-    "secret",
+    "policies",
+    "quotas",
+    "secrets",
     "audit",
     "install",
 ];
@@ -73,7 +73,10 @@ fn every_verb_teaches_by_an_example() {
         let long = run.out.lines().find(|line| line.chars().count() > 100);
         assert_eq!(long, None, "{verb}");
     }
-    CommandResult::without_cluster(&["--help"]).expect_exit(0, &VERBS, &[]);
+    CommandResult::without_cluster(&["help", "--all"]).expect_exit(0, &VERBS, &[]);
+    let short =
+        CommandResult::without_cluster(&["--help"]).expect_exit(0, &["Job commands:", "--master"], &[]);
+    assert!(!short.out.contains("log-shipping"), "{short}");
     CommandResult::without_cluster(&["deplyo"]).expect_exit(2, &[], &["deploy"]);
     CommandResult::without_cluster(&["ps"]).expect_exit(2, &[], &["`clusterctl tasks`"]);
     CommandResult::without_cluster(&["join", "127.0.0.1"]).expect_exit(2, &[], &["--token is missing"]);
@@ -169,7 +172,7 @@ fn the_names_of_all_things_that_verbs_take_are_completed() {
     for (line, expected) in [
         ("remove --group ", "/shop\n/shop/eu\n"),
         ("policy remove shop/", "shop/eu\nshop/us\n"),
-        ("deployments --cancel 0f", "0f4a3c5e\n"),
+        ("deployments cancel 0f", "0f4a3c5e\n"),
         ("secret remove ", "shop/KEY\n"),
         ("token revoke ", "1a2b3c4d\nann\n"),
         ("token rotate ", "1a2b3c4d\n"),

@@ -5,7 +5,6 @@ use std::process::Stdio;
 
 use serde_json::json;
 
-use crate::failover::{frame, log_end};
 use crate::scripted_master::{ScriptedMaster, response};
 use crate::test_cluster::{CliCluster, CommandResult};
 
@@ -97,10 +96,8 @@ fn output_that_cannot_be_delivered_fails_a_successful_run() {
             line if line.contains("/v1/logs/") && log.is_empty() => {
                 refused("404 Not Found", "", "it was collected")
             }
-            line if line.contains("file=stdout") && !line.contains("after=") => {
-                response("200 OK", "", &(frame(9, log) + &log_end()))
-            }
-            line if line.contains("/v1/logs/") => response("200 OK", "", &log_end()),
+            line if line.contains("file=stdout") => response("200 OK", "", log),
+            line if line.contains("/v1/logs/") => response("200 OK", "", ""),
             _ => response("200 OK", "", "{}"),
         });
         let args = ["run", "--name", "a", "--image", "box", "--master", &master.base, "--", "true"];

@@ -171,7 +171,7 @@ fn a_change_replaces_a_deployment_only_if_the_master_says_that_it_may() {
     }
     let others = || json!({"replaceable": false, "otherApps": ["/b"]});
     let told = |way_out| ["locked by deployment d, which also changes /b: ", way_out, "--force"];
-    let cancel = told("`clusterctl deployments --cancel d` rolls all of them back");
+    let cancel = told("`clusterctl deployments cancel d` rolls all of them back");
     change(&deploy, others(), None).expect_exit(1, &[], &cancel);
     change(&deploy, others(), Some("c")).expect_exit(1, &[], &told("wait until it is complete"));
 }
@@ -248,20 +248,6 @@ fn a_change_that_a_stopped_release_locks_says_so() {
         ];
         run.expect_exit(1, &[], &told);
     }
-}
-
-#[test]
-fn the_logs_of_an_app_whose_image_is_being_pulled_say_so() {
-    let master = ScriptedMaster::new(|_, line, _| match line {
-        "GET /v2/apps/web" => {
-            let app = json!({"id": "/web", "tasks": [{"id": "t", "state": "TASK_STAGING"}]});
-            ok(json!({"app": app}))
-        }
-        "GET /v1/status/web" => ok(json!({"waits": [{"progress": "pulling image x:1"}]})),
-        _ => response("404 Not Found", "", "{}"),
-    });
-    let run = CommandResult::without_cluster(&["logs", "/web", "--master", &master.base]);
-    run.expect_exit(1, &[], &["error: /web: its tasks have not started yet: pulling image x:1"]);
 }
 
 #[test]

@@ -142,7 +142,7 @@ fn join_checks_the_token_before_it_touches_the_machine() {
     };
     let reusable = create(&["master", "--reusable"]);
     assert!(is_accepted(&reusable) && is_accepted(&reusable) && is_accepted(&create(&["agent"])));
-    assert!(join(&create(&["master"])).contains("token create master --reusable"));
+    assert!(join(&create(&["master"])).contains("tokens create master --reusable"));
     let of_other_cluster = format!("{}-{}", reusable.rsplit_once('-').unwrap().0, "0".repeat(32));
     assert!(join(&of_other_cluster).contains("not for the cluster"));
 

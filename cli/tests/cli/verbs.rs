@@ -381,7 +381,7 @@ fn jobs_of_a_folder_are_saved_and_stay_without_their_file() {
     std::fs::write(&file, nightly.to_string().replace("0 3", "0 4")).unwrap();
     apply(&[]).expect_exit(0, &["the job t.nightly changes"], &[]);
     cluster.run(&["jobs"], "").expect_exit(0, &["0 4 * * *"], &[]);
-    let left = "these jobs have no file here and stay; `clusterctl jobs --remove JOB` removes one: t.nightly";
+    let left = "these jobs have no file here and stay; `clusterctl jobs remove JOB` removes one: t.nightly";
     let pruned = apply(&["--prune"]).expect_exit(0, &["the job t.nightly stays as it is"], &[]);
     assert!(!pruned.err.contains("no file"), "{pruned}");
     std::fs::write(&file, "[]").unwrap();
@@ -752,7 +752,7 @@ fn ctrl_c_ends_the_program_by_the_signal_and_leaves_the_deployment_going() {
     let run = CommandResult::wait_for(&["deploy"], child);
     let deployments = cluster.run(&["deployments", "-o", "json"], "").json();
     let id = deployments[0]["id"].as_str().expect("the deployment is gone");
-    let cancel = format!("which removes the new app /t/huge: clusterctl deployments --cancel {id}");
+    let cancel = format!("which removes the new app /t/huge: clusterctl deployments cancel {id}");
     run.expect_exit(-libc::SIGINT, &[], &["changes that a master has accepted continue", &cancel]);
 }
 

@@ -28,4 +28,4 @@ tests:
           - exp_labels: {severity: warning, job_id: report}
             exp_annotations:
               summary: "Job report missed a scheduled start while the cluster had no leader"
-              description: "`clusterctl jobs --start report` runs it now."
+              description: "`clusterctl jobs start report` runs it now."

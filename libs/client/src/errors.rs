@@ -90,9 +90,9 @@ const LISTS: [(&str, &str); 11] = [
     ("/v2/deployments/", "clusterctl deployments"),
     ("/v1/jobs/", "clusterctl jobs"),
     ("/v2/masters/", "clusterctl masters"),
-    ("/v1/policies/", "clusterctl policy show"),
-    ("/v1/quotas/", "clusterctl quota list"),
-    ("/v1/secrets/", "clusterctl secret list"),
+    ("/v1/policies/", "clusterctl policies show"),
+    ("/v1/quotas/", "clusterctl quotas list"),
+    ("/v1/secrets/", "clusterctl secrets list"),
 ];
 
 /// Formats the message and the details of an error response to a request with this document, if it had one. The masters write for
@@ -118,7 +118,7 @@ pub(crate) fn error_text(
         // Verbs that have `--force` send the parameter in any case.
         let way_out = match path.contains("force=") {
             true => "--force cancels it and makes this change instead".to_owned(),
-            false => format!("`clusterctl deployments --cancel {first}` cancels it"),
+            false => format!("`clusterctl deployments cancel {first}` cancels it"),
         };
         let locked = deployment_ids(&locked);
         return format!(
@@ -135,7 +135,7 @@ pub(crate) fn error_text(
         // `PUT` creates a missing app, so the app exists and lacks the version that `rollback` has named.
         Some(_) if method == Method::PUT && path.starts_with("/v2/apps/") => {
             let app = path.trim_start_matches("/v2/apps").split('?').next().unwrap_or_default();
-            format!("{told}; `clusterctl versions {app}` lists what there is")
+            format!("{told}; `clusterctl releases list {app}` lists what there is")
         }
         Some((_, command)) if !told.contains(command) => format!("{told}; `{command}` lists what there is"),
         // It is not stopped, or has no canaries to promote.
@@ -196,7 +196,7 @@ mod tests {
         );
         assert_eq!(
             told("/v2/tasks/delete?scale=true"),
-            format!("{expected}`clusterctl deployments --cancel d1` cancels it")
+            format!("{expected}`clusterctl deployments cancel d1` cancels it")
         );
         let missing = |message: &str, method: Method, path| {
             error_text(StatusCode::NOT_FOUND, &json!({"message": message}), &Value::Null, &method, path)
@@ -207,14 +207,14 @@ mod tests {
         );
         let version =
             missing("App '/a' does not exist in version 2020", Method::PUT, "/v2/apps/a?force=false");
-        assert!(version.ends_with("; `clusterctl versions /a` lists what there is"), "{version}");
+        assert!(version.ends_with("; `clusterctl releases list /a` lists what there is"), "{version}");
         for (path, list) in [("/v1/exec/t.1?command=sh", "tasks"), ("/v2/queue/a/delay", "queue")] {
             let missing = missing("It does not exist.", Method::GET, path);
             assert_eq!(missing, format!("It does not exist; `clusterctl {list}` lists what there is"));
         }
         let unknown = missing("URI not found", Method::GET, "/v1/status/a");
         assert!(unknown.contains("is of an earlier release"), "{unknown}");
-        let secret = "There is no secret 'a': `clusterctl secret list` shows all";
+        let secret = "There is no secret 'a': `clusterctl secrets list` shows all";
         assert_eq!(missing(secret, Method::DELETE, "/v1/secrets/a"), secret);
         let running = json!({"message": "Deployment d1 is not stopped"});
         let path = "/v2/deployments/d1/retry";

@@ -60,7 +60,7 @@ fn three_destroyed_machines_come_back_as_three_new_ones() -> anyhow::Result<()> 
         site.run(5, &format!("{client} ca trust {url} --fingerprint {fingerprint}"))?;
         let log_in = |group: &str| {
             let token = word(
-                &format!("clusterctl token create deploy --name {group} --group /{group}"),
+                &format!("clusterctl tokens create deploy --name {group} --group /{group}"),
                 "gantry-access-",
             )?;
             site.run(5, &format!("echo gantry-access-{token} | {client} login"))

@@ -198,7 +198,7 @@ fn a_rehearsal_acts_on_nothing_and_a_lost_master_returns_to_the_data_of_its_agen
         site.deploy()?;
         site.run(
             0,
-            "clusterctl notify add http://127.0.0.1:9000/alive --kind heartbeat --after 10s || true",
+            "clusterctl alerts add http://127.0.0.1:9000/alive --kind heartbeat --after 10s || true",
         )?;
         site.run(0, "clusterctl run --detach --name billing --retries 9 -- sleep 1000")?;
         site.run(0, &format!("clusterctl backups enable {target}"))?;
@@ -223,7 +223,10 @@ fn a_rehearsal_acts_on_nothing_and_a_lost_master_returns_to_the_data_of_its_agen
         let (name, data) = (site.0.machines[0].ip, "/var/lib/gantry");
         let master = r"$(ss -Hltnp sport = :5050 | sed 's/.*pid=\([0-9]*\).*/\1/')";
         site.run(0, &format!("kill -9 {master}; sleep 1; find {data}/ -mindepth 1 -delete"))?;
-        site.run(0, &format!("clusterctl restore {target} --state-only --name {name} --data-dir {data}"))?;
+        site.run(
+            0,
+            &format!("clusterctl masters restore {target} --state-only --name {name} --data-dir {data}"),
+        )?;
         site.run(0, "systemctl enable --now gantry-master")?;
         wait_until("the database", || site.exec(0, "true"))?;
         assert_eq!(site.exec(0, "cat /data/rows")?, "first\nlate\n");

@@ -33,7 +33,7 @@ fn start(setup: &mut DevSetup) -> anyhow::Result<DevCluster> {
     setup.options.is_protected = true;
     let cluster = setup.start()?;
     let shared = output_of(&mut cluster.clusterctl_as_owner(&["context", "share", "admin"]))?;
-    output_of(script(setup.dir.path(), "clusterctl context import prod <<<$SHARED").env("SHARED", shared))?;
+    output_of(script(setup.dir.path(), "clusterctl contexts import prod <<<$SHARED").env("SHARED", shared))?;
     Ok(cluster)
 }
 
@@ -65,9 +65,13 @@ fn a_flag_comes_before_a_variable_a_compose_file_and_the_current_context() -> an
         output_of(script(setup.dir.path(), text).env("URL", format!("https://{}", cluster.http)))
     };
     sh(
-        "clusterctl context share view --name old >old; clusterctl token revoke old; clusterctl context import dead <old",
+        "clusterctl contexts share view --name old >old; clusterctl tokens revoke old; clusterctl contexts import dead <old",
     )?;
-    assert_fails(sh("clusterctl context import prod <old"), "the context prod exists");
+    assert_fails(sh("clusterctl contexts import prod <old"), "the context prod exists");
+    assert_fails(sh("clusterctl contexts rename dead prod"), "the context prod exists");
+    sh(
+        "clusterctl contexts rename dead gone; clusterctl contexts | grep 'gone  *[*]'; clusterctl contexts rename gone dead",
+    )?;
     for verb in
         ["context import", "--context prod notify add", "--context prod secret put a", "--context prod login"]
     {
@@ -86,12 +90,12 @@ fn a_flag_comes_before_a_variable_a_compose_file_and_the_current_context() -> an
     // A login without a context works as ever, and a context takes it over.
     sh("F=$(clusterctl --context prod ca show | sed -n 's/^fingerprint //p'); clusterctl ca trust $URL --fingerprint $F
         clusterctl --master $URL login <token; clusterctl --master $URL apps
-        clusterctl context add third $URL --fingerprint $F; clusterctl apps; clusterctl login --forget")?;
+        clusterctl contexts add third $URL --fingerprint $F; clusterctl apps; clusterctl login --forget")?;
     assert_fails(sh("clusterctl apps"), "requires an access token");
     sh(
-        "clusterctl context use dead; clusterctl login <token; clusterctl apps; clusterctl context remove third",
+        "clusterctl contexts use dead; clusterctl login <token; clusterctl apps; clusterctl contexts remove third",
     )?;
-    let listed = sh("clusterctl context list -o json")?;
+    let listed = sh("clusterctl contexts list -o json")?;
     assert!(!listed.contains("third") && !listed.contains(sh("cat token")?.trim()), "{listed}");
     assert_eq!(sh("stat -c %a .config/gantry/contexts.json")?, "600\n");
     let asked = sh(r#"mkdir apps; echo '{"id": "/a", "cmd": "true"}' >apps/a.json
@@ -115,11 +119,11 @@ fn a_group_token_reaches_the_loopback_of_its_container_and_the_ui() -> anyhow::R
     sh(&format!("echo '{app}' | clusterctl deploy -"))?;
     for (holder, reason) in [("view", "needs the role deploy"), ("deploy --group /other", "/shop/db")] {
         let forward = format!(
-            "CLUSTERCTL_CONTEXT=$(clusterctl context share {holder}) clusterctl forward /shop/db 0:81"
+            "CLUSTERCTL_CONTEXT=$(clusterctl contexts share {holder}) clusterctl forward /shop/db 0:81"
         );
         assert_fails(sh(&forward), reason);
     }
-    sh("clusterctl context share deploy --name ann --group /shop | clusterctl context import ann")?;
+    sh("clusterctl contexts share deploy --name ann --group /shop | clusterctl contexts import ann")?;
     let forward = |port: &str| {
         listening(&mut script(home, &format!("exec clusterctl forward /shop/db 0:{port}")), &home.join(port))
     };

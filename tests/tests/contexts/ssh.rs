@@ -46,7 +46,7 @@ fn a_cluster_without_a_public_api_is_used_rebalanced_and_rebooted() -> anyhow::R
 /// Streams of each kind, with a group's token and an account without sudo behind the jump host.
 fn use_as_guest(machines: &SshMachines) -> anyhow::Result<()> {
     machines.shell(
-        "clusterctl context share deploy --group /shop --via ssh://guest@m3 >shared; export CLUSTERCTL_CONTEXT=$(cat shared)
+        "clusterctl contexts share deploy --group /shop --via ssh://guest@m3 >shared; export CLUSTERCTL_CONTEXT=$(cat shared)
         head -c 20000000 /dev/urandom >data; cp data site; clusterctl compose up
         clusterctl exec /shop/db -- /busybox cat <data | cmp - data
         clusterctl cp data /shop/db:/data/file
@@ -64,7 +64,7 @@ fn use_as_guest(machines: &SshMachines) -> anyhow::Result<()> {
     let (_forward, address) = listening(&mut forward, &machines.home.join("forward.log"))?;
     machines.shell(&format!("curl -fsS {address}/file | cmp - data"))?;
     let stranger =
-        "CLUSTERCTL_CONTEXT=$(clusterctl context share view --via ssh://stranger@m1) clusterctl apps";
+        "CLUSTERCTL_CONTEXT=$(clusterctl contexts share view --via ssh://stranger@m1) clusterctl apps";
     assert_fails(machines.shell(stranger), "Permission denied");
     Ok(())
 }

@@ -103,7 +103,7 @@ fn a_living_and_a_dead_machine_are_replaced_and_a_colleagues_context_follows() -
         machines.on("m3", "iptables -F INPUT")?;
         machines.shell(&format!("sed -i '/^Host m3$/{{n;/Proxy/d}}' .ssh/config; {INIT}"))?;
         machines.shell(
-            "XDG_CONFIG_HOME=ann clusterctl context add prod ssh://ann@m1 ssh://ann@m2 ssh://ann@m3",
+            "XDG_CONFIG_HOME=ann clusterctl contexts add prod ssh://ann@m1 ssh://ann@m2 ssh://ann@m3",
         )?;
         deploy(machines)?;
         let old = wait_until("a mirror", || host_of_data(machines))?;

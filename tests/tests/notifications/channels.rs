@@ -61,7 +61,7 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
     assert_refused(cluster.run("notify silence /shpo"), "No app");
     assert_refused(cluster.run("notify test moved"), "307");
     let problems = cluster.problems()?;
-    assert!(problems.contains("notify test moved"), "{problems}");
+    assert!(problems.contains("alerts test moved"), "{problems}");
 
     let https = format!("https://{}", cluster.http());
     cluster.run(&format!(
@@ -96,7 +96,7 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
     ]))?;
     assert_eq!(signature.trim(), alert.headers["gantry-signature"]);
     assert!(receiver.wait_for("/busy", "")?.at.duration_since(receiver.at("/busy")[0].at).as_secs() >= 4);
-    wait_for("the end of a channel's problem", || Ok(!cluster.problems()?.contains("notify test busy")))?;
+    wait_for("the end of a channel's problem", || Ok(!cluster.problems()?.contains("alerts test busy")))?;
 
     assert!(cluster.problems()?.contains("clusterctl runs bad"));
     for (path, unwanted) in

@@ -96,7 +96,7 @@ fn word2vec_learns(machines: &SshMachines, post: &str) -> anyhow::Result<()> {
             machines.shell("clusterctl -o json tasks /sw2vworker | jq -er '.[0].id'")
         })?;
         wait_for_output(machines, &format!("clusterctl logs {worker}"), loss)?;
-        machines.shell(&format!("{remove}clusterctl policy remove /sw2vworker"))?;
+        machines.shell(&format!("{remove}clusterctl policies remove /sw2vworker"))?;
     }
     Ok(())
 }

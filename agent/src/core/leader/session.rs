@@ -331,7 +331,7 @@ impl LeaderSession {
             FenceCheck::LogRolledBack | FenceCheck::StaleEpoch => Some(format!(
                 "the masters' log was rolled back: this agent has obeyed epoch {}, term {}, log index {}, \
                  the leader is at epoch {}, term {}, log index {}: start the masters with their latest \
-                 log, restore a backup with `clusterctl restore FILE --name NAME --data-dir DIR`, or \
+                 log, restore a backup with `clusterctl masters restore FILE --name NAME --data-dir DIR`, or \
                  remove the agent's --data-dir to join as a new agent",
                 obeyed.epoch(),
                 obeyed.term,
@@ -601,7 +601,7 @@ mod tests {
             leader.on_connected(&core);
             let effects = leader.on_message(welcome(term, index), &mut core, NOW);
             let Some(Effect::Stop(reason)) = effects.last() else { panic!("{effects:?}") };
-            assert!(reason.contains("log was rolled back") && reason.contains("clusterctl restore"));
+            assert!(reason.contains("log was rolled back") && reason.contains("clusterctl masters restore"));
             assert!(!reason.contains('\n'), "one line");
         }
         let (mut leader, mut core) = connected(fence(EPOCH + 1, 9));

@@ -82,7 +82,7 @@ pub(super) async fn open(
         uri = redirect(&uri, &percent_encode(next.as_bytes(), ESCAPED_IN_LOCATION).to_string(), needs_tls)?;
         if !rules.policy.allows_redirect(&uri.to_string()) {
             return Err(io::Error::other(format!(
-                "redirected to {}: the policy of the app's group does not list this address (`clusterctl policy set GROUP \
+                "redirected to {}: the policy of the app's group does not list this address (`clusterctl policies set GROUP \
                  --fetch URI`)",
                 public_part(&uri.to_string())
             )));

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use api::{MasterList, NewJoinToken};
+use api::{MasterList, MasterRole, NewJoinToken};
 use clap::{CommandFactory, FromArgMatches};
 use client::{MasterAddress, Method, RestRequest, blocking};
 use consensus::store::DiskStore;
@@ -87,7 +87,7 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
          Keep the token secret: it gives full control of the cluster.\n\
          Between the machines, open the TCP ports {http_port}, {rpc_port} and {transfer_port}, and {dns_port} for DNS.\n\
          `clusterctl env` prints the address, the CA and a token for curl.\n\
-         The web UI is at https://{http}/ui, and takes a token from `clusterctl token create admin --name NAME`."
+         The web UI is at https://{http}/ui, and takes a token from `clusterctl tokens create admin --name NAME`."
     ));
     if !args.host_dns && host_dns::check().is_ok() {
         terminal::announce(
@@ -107,7 +107,7 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
 pub fn join(args: &JoinArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.ssh == SshInstallArgs::default(), ONLY_OVER_SSH);
     let [JoinTarget::Master(address)] = &args.targets[..] else { bail!("name only one master") };
-    let missing = "--token is missing: `clusterctl token create master --reusable` prints one\n";
+    let missing = "--token is missing: `clusterctl tokens create master --reusable` prints one\n";
     let token = args
         .token
         .as_ref()
@@ -191,7 +191,7 @@ fn check_token(master: SocketAddr, token: &JoinToken) -> anyhow::Result<()> {
         Ok(CertificateReply::Certificate(_)) => Ok(()),
         Ok(CertificateReply::Refused(reason)) => bail!(
             "the cluster rejected the token. {reason}. To add a master and an agent, use a token from \
-             `clusterctl token create master --reusable`"
+             `clusterctl tokens create master --reusable`"
         ),
         Ok(CertificateReply::TryAgain(reason)) => bail!("the cluster is not ready, so try again: {reason}"),
         Ok(_) => bail!("{master} sent an unexpected response"),
@@ -215,7 +215,7 @@ fn check_machine(services: &[Service], with_host_dns: bool) -> anyhow::Result<()
         let (name, file) = (service.name(), service.settings_file(Path::new(ROOT)));
         ensure!(
             !file.exists(),
-            "{name} is already installed, so this machine belongs to a cluster. For a new join token, run `clusterctl token \
+            "{name} is already installed, so this machine belongs to a cluster. For a new join token, run `clusterctl tokens \
              create master --reusable` on a master. To change its settings, edit {} and run `systemctl restart {name}`. To \
              start over, or to join another cluster, see /docs/cluster#reinstall-a-machine",
             file.display()
@@ -290,7 +290,7 @@ fn create_token() -> Option<JoinToken> {
 
 /// Returns the number of voters, once the master at `rpc` is one of them.
 fn voters_with(list: &MasterList, rpc: SocketAddr) -> Option<usize> {
-    let voters = || list.masters.iter().filter(|master| master.role == "voter");
+    let voters = || list.masters.iter().filter(|master| master.role() == MasterRole::Voter);
     voters().any(|master| master.rpc == Some(rpc.to_string())).then(|| voters().count())
 }
 

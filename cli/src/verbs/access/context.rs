@@ -24,6 +24,15 @@ pub async fn run(args: &ClientArgs, verb: ContextVerb) -> anyhow::Result<()> {
             saved.current = if name == LOCAL { None } else { Some(saved.get(&name)?.name.clone()) };
             Ok(())
         })?,
+        ContextVerb::Rename { name, new_name } => Saved::update(|saved| {
+            contexts::check_name(&new_name)?;
+            ensure!(saved.get(&new_name).is_err(), "the context {new_name} exists");
+            saved.get(&name)?.name.clone_from(&new_name);
+            if saved.current == Some(name) {
+                saved.current = Some(new_name);
+            }
+            Ok(())
+        })?,
         ContextVerb::Remove { name } => Saved::update(|saved| {
             saved.get(&name)?;
             saved.remove(&name);
@@ -76,7 +85,7 @@ fn save_new(context: Context) -> anyhow::Result<()> {
         let name = &context.name;
         ensure!(
             saved.get(name).ok().is_none_or(|known| *known == context),
-            "the context {name} exists: choose another name, or run `clusterctl context remove {name}`"
+            "the context {name} exists: choose another name, or run `clusterctl contexts remove {name}`"
         );
         saved.put(context)
     })
@@ -98,7 +107,7 @@ fn list(output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
         return print_json(&documents.into());
     }
-    let lines = rows.lines(&[], "no contexts; `clusterctl context add --help` says how to save one");
+    let lines = rows.lines(&[], "no contexts; `clusterctl contexts add --help` says how to save one");
     lines.iter().for_each(|line| terminal::print(line));
     Ok(())
 }
@@ -111,7 +120,7 @@ async fn share(
 ) -> anyhow::Result<()> {
     ensure!(
         !token.role.is_for_machines(),
-        "a context is for people and programs; machines join with `clusterctl token create agent`"
+        "a context is for people and programs; machines join with `clusterctl tokens create agent`"
     );
     let authority: Option<AuthorityInfo> = master.get_optional("/v1/ca").await?;
     let own = contexts::ACTIVE.get();

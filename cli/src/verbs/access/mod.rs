@@ -88,7 +88,10 @@ pub fn policy_path(group: &str) -> String {
 
 async fn set_policy(master: &MasterClient, args: &PolicyArgs) -> anyhow::Result<()> {
     let (path, change) = (policy_path(&args.group), policy_change(args));
-    ensure!(args.strict || !change.is_empty(), "say what to change; `clusterctl policy set --help` lists it");
+    ensure!(
+        args.strict || !change.is_empty(),
+        "say what to change; `clusterctl policies set --help` lists it"
+    );
     let path = if args.strict { format!("{path}?strict=true") } else { path };
     Ok(master.execute(Method::PATCH, &path, Some(&Value::Object(change))).await?)
 }
@@ -184,7 +187,7 @@ pub async fn secret(master: &MasterClient, output: Output, verb: SecretVerb) -> 
             if ends_with_break {
                 terminal::print_error(&format!(
                     "the line break at the end belongs to the value, too. To save a password without one: printf %s PASSWORD | \
-                     clusterctl secret put {name}"
+                     clusterctl secrets put {name}"
                 ));
             }
             let mut saved = format!("{name} is saved; tasks get it when they are started the next time");
@@ -207,7 +210,7 @@ pub async fn secret(master: &MasterClient, output: Output, verb: SecretVerb) -> 
             for secret in parse::<Vec<SecretInfo>>(&answer)? {
                 rows.add_row([secret.name, age(secret.changed_at, master.now())]);
             }
-            rows.lines(&[], "no secrets; `clusterctl secret put NAME` saves one")
+            rows.lines(&[], "no secrets; `clusterctl secrets put NAME` saves one")
                 .iter()
                 .for_each(|line| terminal::print(line));
         }
@@ -261,8 +264,8 @@ mod tests {
     use crate::verbs::testing::typed;
 
     fn change(options: &str) -> Value {
-        let line = format!("clusterctl policy set /shop {options}");
-        let Verb::Policy { verb: PolicyVerb::Set(args) } = Cli::parse_from(line.split(' ')).verb else {
+        let line = format!("clusterctl policies set /shop {options}");
+        let Verb::Policy { verb: Some(PolicyVerb::Set(args)) } = Cli::parse_from(line.split(' ')).verb else {
             panic!("{line}")
         };
         Value::Object(policy_change(&args))

@@ -26,7 +26,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: TokenVerb) -> anyh
             let (id, tokens) = (name_of(id)?, master.get::<JoinTokenList>("/v1/join-tokens").await?);
             let known = tokens.tokens.iter().find(|token| token.id == id);
             let known = known.with_context(|| {
-                format!("there is no token {id} for machines; `clusterctl token list` shows them")
+                format!("there is no token {id} for machines; `clusterctl tokens list` shows them")
             })?;
             let role = if known.role == "master" { TokenRole::Master } else { TokenRole::Agent };
             let reusable = role == TokenRole::Master && !known.single_use;
@@ -52,7 +52,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: TokenVerb) -> anyh
 fn name_of(given: String) -> anyhow::Result<String> {
     ensure!(
         given.parse::<AccessToken>().is_err(),
-        "this is an access token itself, and it is still valid: give its name, which `clusterctl token list` shows"
+        "this is an access token itself, and it is still valid: give its name, which `clusterctl tokens list` shows"
     );
     Ok(given.parse::<JoinToken>().map_or(given, |token| token.id))
 }
@@ -110,7 +110,7 @@ async fn remove(master: &MasterClient, token: &str) -> anyhow::Result<()> {
             removed => return Ok(removed?),
         }
     }
-    bail!("there is no token {token}; `clusterctl token list` shows them")
+    bail!("there is no token {token}; `clusterctl tokens list` shows them")
 }
 
 async fn list(master: &MasterClient, output: Output) -> anyhow::Result<()> {
@@ -141,11 +141,11 @@ async fn list(master: &MasterClient, output: Output) -> anyhow::Result<()> {
             token.expires_at.to_string(),
         ]);
     }
-    rows.lines(&[], "no tokens; `clusterctl token create --help` says how to make one")
+    rows.lines(&[], "no tokens; `clusterctl tokens create --help` says how to make one")
         .iter()
         .for_each(|line| terminal::print(line));
     if !access.required {
-        terminal::print("requests without a token are accepted; `clusterctl token require` changes that");
+        terminal::print("requests without a token are accepted; `clusterctl tokens require` changes that");
     }
     Ok(())
 }

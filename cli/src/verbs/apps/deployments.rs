@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use api::{AppOutline, DeploymentInfo, DeploymentResult, QueueItem, QueueList, QueuedRun, WaitInfo};
+use api::{
+    AppOutline, DeploymentInfo, DeploymentResult, QueueItem, QueueList, QueuedRun, WaitInfo, WaitKind,
+};
 use base::time::Timestamp;
 use client::{ClientError, MasterClient, Method, app_path};
 
@@ -38,7 +40,7 @@ async fn cancel(master: &MasterClient, output: Output, id: &str, force: bool) ->
     match &*parse::<DeploymentResult>(&answer)?.deployment_id {
         "" => terminal::print(&format!("{id} is stopped; changes that it has made stay")),
         revert if revert == id => terminal::print(&format!(
-            "{id} is already rolling back, and continues; `clusterctl deployments --cancel {id} --force` stops it where it is"
+            "{id} is already rolling back, and continues; `clusterctl deployments cancel {id} --force` stops it where it is"
         )),
         revert => {
             let removed = match &created[..] {
@@ -129,9 +131,9 @@ fn deployment_lines(deployments: &[DeploymentInfo], now: Timestamp) -> Vec<Strin
 pub fn wait_line(wait: &WaitInfo, now: Timestamp) -> String {
     let WaitInfo { app, count, reason, .. } = wait;
     let tasks = if *count > 1 { format!(", {count} tasks") } else { String::new() };
-    let time = match wait.cause == "launchDelay" && wait.until.is_some() {
+    let time = match wait.cause() == WaitKind::LaunchDelay && wait.until.is_some() {
         true => {
-            format!("next try {}{tasks}; now: `clusterctl queue --retry {app}`", time_until(wait.until, now))
+            format!("next try {}{tasks}; now: `clusterctl queue retry {app}`", time_until(wait.until, now))
         }
         false => format!("{}{tasks}", age(wait.since, now)),
     };
@@ -147,7 +149,7 @@ pub fn wait_line(wait: &WaitInfo, now: Timestamp) -> String {
 
 /// Returns the failure for which a deployment has stopped until a person decides, as the deployment lists it among its waits.
 pub fn stopping_failure(deployment: &DeploymentInfo) -> Option<&WaitInfo> {
-    deployment.waits.iter().flatten().find(|wait| wait.cause == "failure" && wait.needs_person)
+    deployment.waits.iter().flatten().find(|wait| wait.cause() == WaitKind::Failure && wait.needs_person)
 }
 
 /// Path of the launch queue, including the agents that could not take a task and what they lacked.
@@ -250,7 +252,7 @@ mod tests {
         let at = |second: u32| format!("2020-01-01T00:00:{second}.000Z");
         let wait = typed!({"app": "/crash", "cause": "launchDelay", "reason": "exit 3", "since": at(10),
             "until": at(50), "count": 2});
-        let expected = "exit 3 (next try in 31s, 2 tasks; now: `clusterctl queue --retry /crash`)";
+        let expected = "exit 3 (next try in 31s, 2 tasks; now: `clusterctl queue retry /crash`)";
         assert_eq!(wait_line(&wait, at(19).parse().unwrap()), expected);
     }
 }

@@ -282,7 +282,7 @@ pub async fn rollback(
     let proposed = version.or_else(|| status.rollback.map(|version| version.to_string()));
     let version = proposed.with_context(|| {
         format!(
-            "no earlier version of {app} with another configuration is known to have worked; `clusterctl versions \
+            "no earlier version of {app} with another configuration is known to have worked; `clusterctl releases list \
              {app}` lists all, and `clusterctl rollback {app} VERSION` rolls back to any"
         )
     })?;

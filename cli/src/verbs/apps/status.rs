@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Context;
 use api::{
     AppOutline, AppStatus, AutoscaleDecision, AutoscaleStatus, AutoscaleTarget, CauseInfo, ClusterStatus,
-    FailureInfo, ProblemInfo, RunningDeployment, Share, SizeSuggestion, VersionStatus, VolumesStatus,
-    WaitInfo,
+    FailureInfo, ProblemInfo, RunningDeployment, Share, SizeSuggestion, TaskPhase, VersionStatus,
+    VolumesStatus, WaitInfo, WaitKind,
 };
 use base::ids::TaskId;
 use base::limits::FAILURES_MAX;
@@ -324,14 +324,14 @@ fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: T
         section(eviction_lines(status, now));
     }
     section(version_lines(&versions[..versions.len().min(VERSIONS_SHOWN)], now));
-    let list = format!("in `clusterctl versions {app}`");
+    let list = format!("in `clusterctl releases list {app}`");
     lines.extend(left_out(versions.len().saturating_sub(VERSIONS_SHOWN), &list));
     lines
 }
 
 /// Leaves the cause of a back-off to the table of failures, which shows it with the log.
 fn without_failure(wait: &WaitInfo, status: &AppStatus) -> WaitInfo {
-    let failure = status.failures.first().filter(|_| wait.cause == "launchDelay");
+    let failure = status.failures.first().filter(|_| wait.cause() == WaitKind::LaunchDelay);
     let short = failure.and_then(|failure| wait.reason.strip_suffix(&format!(": {}", failure.reason)));
     WaitInfo { reason: short.unwrap_or(&wait.reason).to_owned(), ..wait.clone() }
 }
@@ -360,7 +360,10 @@ fn task_lines(status: &AppStatus, now: Timestamp) -> Vec<String> {
             Some(true) => paint(GREEN, "healthy"),
             Some(false) => paint(RED, "unhealthy"),
             // As in the list of tasks: no check has succeeded yet, and the failures do not count yet.
-            None if has_checks && task.state == "TASK_RUNNING" && task.agent_silent_seconds.is_none() => {
+            None if has_checks
+                && task.state() == TaskPhase::Running
+                && task.agent_silent_seconds.is_none() =>
+            {
                 paint(YELLOW, "not yet")
             }
             None => "-".to_owned(),
@@ -644,7 +647,7 @@ mod tests {
         for (count, is_said) in [(VERSIONS_SHOWN, false), (VERSIONS_SHOWN + 2, true)] {
             let status = typed!({"app": "/web", "versions": vec![json!({"version": V1}); count]});
             let lines = plain(&app_lines(&status, &AppOutline::default(), &[], Timestamp::default()));
-            let told = "\nand 2 more in `clusterctl versions /web`";
+            let told = "\nand 2 more in `clusterctl releases list /web`";
             assert_eq!(lines.ends_with(told), is_said, "{lines}");
         }
     }

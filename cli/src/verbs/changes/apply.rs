@@ -224,7 +224,7 @@ async fn name_other_jobs(master: &MasterClient, jobs: &[SourcedDefinition]) {
     let is_kept = |job: &JobInfo| job.labels.get(TEMPORARY_LABEL).is_none_or(|label| label != "true");
     let others = saved.into_iter().filter(is_kept).map(|job| job.id);
     let left: Vec<String> = others.filter(|id| !own.contains(id)).collect();
-    print_left("these jobs have no file here and stay; `clusterctl jobs --remove JOB` removes one", &left);
+    print_left("these jobs have no file here and stay; `clusterctl jobs remove JOB` removes one", &left);
 }
 
 /// Prints what becomes of the apps, groups or jobs that have no file, if there are any.

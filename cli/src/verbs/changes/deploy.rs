@@ -234,7 +234,7 @@ async fn name_kept_instances(master: &MasterClient, output: Output, document: &V
     // The change may roll back to the number from before a release that is not over.
     let is_known = !only_plan || !is_deploying(&app);
     let kept = app.definition.instances;
-    if kept != 1 && is_known && document["perAgent"] != true {
+    if kept != 1 && is_known && document["perAgent"] != true && document["autoscale"].is_null() {
         terminal::print_error(&format!("the file does not specify \"instances\", so {id} keeps {kept}"));
     }
 }
@@ -272,7 +272,7 @@ pub fn check_kind(document: &Value, file: &str) -> anyhow::Result<()> {
         job if jobs::is_job(job) => {
             let file = quote(file);
             bail!(
-                "{name} is a job: `clusterctl jobs --save {file}` stores it with its schedules, and `clusterctl run \
+                "{name} is a job: `clusterctl jobs save {file}` stores it with its schedules, and `clusterctl run \
                  {file}` starts it now"
             )
         }
@@ -329,7 +329,7 @@ mod tests {
         }
         assert!(id(&serde_json::json!({"id": 3})).is_err());
         let job = parse(r#"{"id":"j","run":{"cmd":"x"}}"#, "f").unwrap_err().to_string();
-        assert!(job.contains("clusterctl jobs --save f"), "{job}");
+        assert!(job.contains("clusterctl jobs save f"), "{job}");
         for (text, file) in [
             ("services: {}", "-"),
             ("version: 3\nservices:\n  web: {}\n", "compose.yaml"),

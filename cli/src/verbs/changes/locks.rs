@@ -106,7 +106,7 @@ fn lock_with_others(deployment: &DeploymentInfo, others: &[String]) -> String {
         true => {
             "it is rolling back an earlier change of all of them, so wait until it is complete".to_owned()
         }
-        false => format!("`clusterctl deployments --cancel {id}` rolls all of them back{removes}"),
+        false => format!("`clusterctl deployments cancel {id}` rolls all of them back{removes}"),
     };
     format!(
         "the app is locked by deployment {id}, which also changes {names}: {way_out}. --force makes this change first, and the \
@@ -121,7 +121,7 @@ fn lock_of_stopped(id: &str, app: &str, can_go_back: bool) -> String {
         false => String::new(),
     };
     format!(
-        "the app is locked by deployment {id}, which a failure has stopped: {way_back}`clusterctl deployments --retry {id}` \
+        "the app is locked by deployment {id}, which a failure has stopped: {way_back}`clusterctl deployments retry {id}` \
          tries the release again; --force gives up the failed release, and may change the version that runs"
     )
 }
@@ -140,7 +140,7 @@ mod tests {
             lock_with_others(&typed!({"id": "d1", "steps": steps}), &["/r/web".to_owned()])
         };
         let changed = refusal("RestartApplication");
-        let expected = "d1, which also changes /r/web: `clusterctl deployments --cancel d1` rolls all of them back. --force";
+        let expected = "d1, which also changes /r/web: `clusterctl deployments cancel d1` rolls all of them back. --force";
         assert!(changed.contains(expected), "{changed}");
         let created = refusal("StartApplication");
         assert!(created.contains("back, and removes those that are new. --force"), "{created}");

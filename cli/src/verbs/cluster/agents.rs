@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::bail;
-use api::{AgentDetails, AgentList, OneAgent, UsageInfo};
+use api::{AgentDetails, AgentList, AgentPresence, OneAgent, SchedulingState, TaskPhase, UsageInfo};
 use client::{MasterClient, Method};
 
 use super::ca::certificate;
@@ -85,7 +85,7 @@ pub fn mebibytes(used: Option<UsageInfo>) -> String {
 pub fn connection(agent: &AgentDetails) -> String {
     let presence = agent.presence.to_string();
     match agent.silent_seconds {
-        Some(seconds) if presence == "connected" => format!("silent {seconds}s"),
+        Some(seconds) if agent.presence() == AgentPresence::Connected => format!("silent {seconds}s"),
         _ => presence,
     }
 }
@@ -93,9 +93,9 @@ pub fn connection(agent: &AgentDetails) -> String {
 /// Returns the state of the connection, and `cordoned`, `draining` or `drained` after it.
 fn presence(agent: &AgentDetails) -> String {
     let mut presence = connection(agent);
-    let style = match presence.as_str() {
-        "connected" => GREEN,
-        silent if silent.starts_with("silent") => YELLOW,
+    let style = match agent.presence() {
+        AgentPresence::Connected if agent.silent_seconds.is_none() => GREEN,
+        AgentPresence::Connected => YELLOW,
         _ => RED,
     };
     let scheduling = &agent.scheduling.state;
@@ -213,7 +213,7 @@ async fn drain(
         if output == Output::Table {
             progress(&agent, &mut said).iter().for_each(|line| terminal::print(line));
         }
-        if !matches!(&*agent.scheduling.state, "draining" | "drained") {
+        if !matches!(agent.scheduling.state(), SchedulingState::Draining | SchedulingState::Drained) {
             bail!("agent {name} was resumed or cordoned meanwhile and keeps the tasks that are left");
         }
         if detach {
@@ -277,7 +277,7 @@ fn progress(agent: &AgentDetails, said: &mut BTreeSet<String>) -> Vec<String> {
         let (app, Some(reason)) = (&task.app_id, task.stays_because.as_deref()) else { continue };
         let without_numbers = reason.replace(|letter: char| letter.is_ascii_digit() || letter == '.', "");
         if said.insert(format!("{app} {without_numbers}")) {
-            let end = deadline.filter(|_| task.state != "TASK_KILLING" && !task.keeps_majority);
+            let end = deadline.filter(|_| task.state() != TaskPhase::Killing && !task.keeps_majority);
             let end = end.map_or_else(String::new, |at| format!(", and is ended at {at}"));
             lines.push(format!("  {app} stays{end}: {reason}"));
         }

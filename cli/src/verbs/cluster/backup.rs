@@ -92,7 +92,7 @@ fn report(output: Output, place: Option<&Path>, saved: &SavedBackup) -> anyhow::
         head.cluster_id, head.at
     ));
     terminal::print(&format!(
-        "to begin a cluster with it: clusterctl restore {} --name m1 --data-dir DIR",
+        "to begin a cluster with it: clusterctl masters restore {} --name m1 --data-dir DIR",
         quote(&file.to_string())
     ));
     Ok(())

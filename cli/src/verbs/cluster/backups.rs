@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use api::{BackupChange, BackupList, BackupStatus, BackupSubjectInfo, BackupSummary, VolumeList};
+use api::{
+    BackupChange, BackupList, BackupState, BackupStatus, BackupSubjectInfo, BackupSummary, VolumeList,
+};
 use base::time::Timestamp;
 use client::{MasterClient, Method};
 use indicatif::HumanBytes;
@@ -107,7 +109,7 @@ async fn finish(
     let asked: Vec<_> = status
         .subjects
         .iter()
-        .filter(|subject| !detach && subject.state == "pending")
+        .filter(|subject| !detach && subject.state() == BackupState::Pending)
         .map(identity)
         .collect();
     let count = |status: &BackupStatus, state: &str| {
@@ -137,12 +139,14 @@ pub async fn await_queued(master: &MasterClient, path: &str) -> anyhow::Result<(
     // A master of 0.4 lacks the route.
     let Ok(mut status) = master.get::<BackupStatus>("/v1/backups").await else { return Ok(()) };
     let mut queued = status.subjects.clone();
-    queued.retain(|subject| subject.state == "pending" && Path::new(&subject.name).starts_with(path));
+    queued.retain(|subject| {
+        subject.state() == BackupState::Pending && Path::new(&subject.name).starts_with(path)
+    });
     for BackupSubjectInfo { kind, name, task_id, .. } in queued {
         terminal::print_error(&format!("waiting for the {kind} backup of {name}"));
         let is_same =
             |now: &&BackupSubjectInfo| now.name == name && now.kind == kind && now.task_id == task_id;
-        while status.subjects.iter().filter(is_same).any(|now| now.state == "pending") {
+        while status.subjects.iter().filter(is_same).any(|now| now.state() == BackupState::Pending) {
             tokio::time::sleep(POLL).await;
             status = master.get("/v1/backups").await?;
         }
@@ -172,9 +176,9 @@ fn status_lines(status: BackupStatus, now: Timestamp) -> Vec<String> {
     }));
     let mut rows = table(&["OF", "KIND", "LAST SUCCESS", "SIZE", "STATE"]);
     for subject in status.subjects {
-        let style = match &*subject.state {
-            "ok" => GREEN,
-            "failed" => RED,
+        let style = match subject.state() {
+            BackupState::Ok => GREEN,
+            BackupState::Failed => RED,
             _ => YELLOW,
         };
         let size = text((subject.bytes > 0).then_some(HumanBytes(subject.bytes)));

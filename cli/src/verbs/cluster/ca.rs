@@ -8,7 +8,6 @@ use client::{MasterClient, Method};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::agents::connection;
 use crate::args::{CaVerb, Output};
 use crate::output::table::print_json;
 use crate::output::terminal;
@@ -44,7 +43,7 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
     if matches!(verb, CaVerb::Rotate) {
         // Masters keep them until all of them have feature level 15.
         terminal::print(
-            "join tokens end with their CA: revoke those that `clusterctl token list` still shows",
+            "join tokens end with their CA: revoke those that `clusterctl tokens list` still shows",
         );
     }
     if method == Method::GET {
@@ -91,7 +90,7 @@ async fn finish_rotation(master: &MasterClient, mut authority: Value) -> Value {
 
 /// Returns a warning if agents are away, and so do not learn of a new CA.
 fn absent_agents(listed: &AgentList) -> Option<String> {
-    let absent: Vec<_> = listed.agents.iter().filter(|agent| connection(agent) != "connected").collect();
+    let absent: Vec<_> = listed.agents.iter().filter(|agent| !agent.is_responding()).collect();
     let names: Vec<String> = absent.iter().take(NAMED_MAX).map(|agent| agent.hostname.clone()).collect();
     let more = if absent.len() > NAMED_MAX { " and more in `clusterctl agents`" } else { "" };
     (!absent.is_empty()).then(|| {

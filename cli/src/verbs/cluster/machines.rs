@@ -1,7 +1,7 @@
 //! `clusterctl machines` and `clusterctl machines forecast`. The verbs that need SSH are in `provision`.
 
 use anyhow::Context;
-use api::{ForecastList, MachineList};
+use api::{ForecastList, LossOutcome, MachineList, MachineState};
 use client::MasterClient;
 
 use crate::args::machine::MachinesVerb;
@@ -33,9 +33,9 @@ pub async fn run(master: &MasterClient, output: Output, verb: Option<MachinesVer
 fn machine_lines(list: MachineList) -> Vec<String> {
     let mut rows = table(&["MACHINE", "STATE", "ROLES", "ADDRESS", "PUBLIC", "MEM", "SSH"]);
     for machine in &list.machines {
-        let style = match &*machine.state {
-            "up" => GREEN,
-            "down" => RED,
+        let style = match machine.state() {
+            MachineState::Up => GREEN,
+            MachineState::Down => RED,
             _ => YELLOW,
         };
         let leads = machine.master.as_ref().is_some_and(|master| master.leader);
@@ -56,7 +56,7 @@ fn machine_lines(list: MachineList) -> Vec<String> {
         if list.named(&machine.name).len() > 1 {
             rows.add_note(&format!("its id is {}", machine.id));
         }
-        if machine.state != "down"
+        if machine.state() != MachineState::Down
             && machine.master.as_ref().is_some_and(|master| master.reachable == Some(false))
         {
             rows.add_note(&paint(RED, "its master does not respond"));
@@ -73,7 +73,7 @@ fn forecast_lines(list: ForecastList) -> Vec<String> {
         lines.extend(forecast.effects.is_empty().then(|| "  nothing runs there".to_owned()));
         let width = forecast.effects.iter().map(|effect| effect.name.len()).max().unwrap_or(0);
         lines.extend(forecast.effects.iter().map(|effect| {
-            let is_bad = matches!(&*effect.outcome, "down" | "doesNotFit");
+            let is_bad = matches!(effect.outcome(), LossOutcome::Down | LossOutcome::DoesNotFit);
             format!(
                 "  {:width$}  {}",
                 effect.name,

@@ -1,7 +1,7 @@
 //! `clusterctl masters`: lists the masters, removes one, transfers leadership, or repairs the time.
 
 use anyhow::{Context, bail};
-use api::{Confirmation, MasterDetails, MasterList};
+use api::{Confirmation, MasterDetails, MasterList, MasterRole};
 use client::{MasterClient, Method};
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};
@@ -15,6 +15,9 @@ use crate::verbs::listing::{Listing, show};
 /// Runs a verb below `masters`.
 pub async fn run(master: &MasterClient, output: Output, verb: MastersVerb) -> anyhow::Result<()> {
     match verb {
+        MastersVerb::Backup(_) | MastersVerb::Restore(_) | MastersVerb::Recover(_) => {
+            unreachable!("the verb is normalized")
+        }
         MastersVerb::List => show(output, false, async || list(master, output).await).await,
         MastersVerb::Remove { name } => remove(master, output, &name).await,
         MastersVerb::Transfer { to } => transfer(master, output, to.as_deref()).await,
@@ -100,7 +103,7 @@ fn reachable(master: &MasterDetails) -> String {
 
 /// Returns why a master is not reachable, as far as this program or the leader knows it, or else what to do about it.
 fn absence(master: &MasterDetails) -> String {
-    let is_missed = master.reachable == Some(false) && master.role != "outside";
+    let is_missed = master.reachable == Some(false) && master.role() != MasterRole::Outside;
     match master.no_answer.as_deref() {
         Some(reason) => reason.to_owned(),
         // A master whose disk hangs does not answer either.

@@ -42,7 +42,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: NotifyVerb) -> any
 fn channel_path(name: &str) -> anyhow::Result<String> {
     ensure!(
         !name.is_empty() && !name.contains('/'),
-        "give the name of the channel, which `clusterctl notify list` shows"
+        "give the name of the channel, which `clusterctl alerts list` shows"
     );
     Ok(format!("/v1/channels/{}", url_segment(name)))
 }
@@ -68,7 +68,7 @@ async fn add(master: &MasterClient, output: Output, args: ChannelArgs) -> anyhow
     }
     let added = master.call_with_bytes(Method::POST, &path, url).await?;
     let describe = |ChannelInfo { name, kind, sends, signing_key, .. }| {
-        let done = format!("channel {name} ({kind}) gets {sends}; `clusterctl notify test {name}` tries it");
+        let done = format!("channel {name} ({kind}) gets {sends}; `clusterctl alerts test {name}` tries it");
         [done]
             .into_iter()
             .chain(signing_key.map(|key| format!("its signing key is shown only this once: {key}")))
@@ -85,7 +85,8 @@ fn lines(list: ChannelList, now: Timestamp) -> Vec<String> {
             channels.add_note(&format!("the last delivery has failed: {failure}"));
         }
     }
-    let mut lines = channels.lines(&[4], "no channels; `clusterctl notify add URL` adds one");
+    let mut lines =
+        channels.lines(&[4], "no channels that your token may see; `clusterctl alerts add URL` adds one");
     for silence in list.silences {
         lines.push(format!(
             "{} is silenced for {}",

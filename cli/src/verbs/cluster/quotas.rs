@@ -38,7 +38,7 @@ fn dots_warning(group: &str) -> Option<String> {
     (meant != group).then(|| {
         format!(
             "the quota of /{group} applies to no job: jobs such as {}.NAME are in the group /{meant}. If you meant that \
-             group, set the quota there and run `clusterctl quota remove /{group}`",
+             group, set the quota there and run `clusterctl quotas remove /{group}`",
             group.replace('/', ".")
         )
     })
@@ -59,7 +59,7 @@ fn quota_change(args: &QuotaArgs) -> anyhow::Result<Value> {
     let maximum = amounts([&args.max_cpus, &args.max_mem, &args.max_disk, &args.max_gpus]);
     ensure!(
         !guarantee.is_empty() || !maximum.is_empty(),
-        "specify an amount, such as --max-cpus 8; `clusterctl quota set --help` lists the options"
+        "specify an amount, such as --max-cpus 8; `clusterctl quotas set --help` lists the options"
     );
     Ok(json!({"guarantee": guarantee, "maximum": maximum}))
 }
@@ -95,7 +95,7 @@ fn quota_lines(list: &QuotaList) -> Vec<String> {
             }
         }
     }
-    rows.lines(&[1, 3, 4, 5, 6], "no quotas; `clusterctl quota set GROUP --max-cpus N` sets one")
+    rows.lines(&[1, 3, 4, 5, 6], "no quotas; `clusterctl quotas set GROUP --max-cpus N` sets one")
 }
 
 #[cfg(test)]
@@ -108,7 +108,9 @@ mod tests {
 
     fn change(options: &[&str]) -> anyhow::Result<Value> {
         let line = [&["clusterctl", "quota", "set", "/a"], options].concat();
-        let Verb::Quota { verb: QuotaVerb::Set(args) } = Cli::try_parse_from(line)?.verb else { panic!() };
+        let Verb::Quota { verb: Some(QuotaVerb::Set(args)) } = Cli::try_parse_from(line)?.verb else {
+            panic!()
+        };
         quota_change(&args)
     }
 

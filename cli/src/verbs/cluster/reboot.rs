@@ -10,14 +10,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use api::{
-    AgentDetails, AgentList, ForecastList, MachineInfo, MasterDetails, MasterList, OneAgent, VolumeInfo,
+    AgentDetails, AgentList, ForecastList, LossOutcome, MachineInfo, MachineState, MasterDetails, MasterList,
+    OneAgent, SchedulingState, VolumeInfo,
 };
 use base::ids::TaskId;
 use client::{MasterClient, Method};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{agents, rebalance, volumes};
+use super::{rebalance, volumes};
 use crate::args::Output;
 use crate::args::remote::RebootArgs;
 use crate::contexts::{self, Machine, parse_ssh};
@@ -65,12 +66,12 @@ impl AppHealth {
 pub async fn run(master: &MasterClient, output: Output, args: &RebootArgs) -> anyhow::Result<ExitCode> {
     let context = contexts::ACTIVE.get().filter(|context| !context.machines.is_empty());
     let context = context
-        .context("reboot needs a context with SSH addresses: clusterctl context add NAME ssh://HOST")?;
+        .context("reboot needs a context with SSH addresses: clusterctl contexts add NAME ssh://HOST")?;
     require_0_5(master, "reboots").await?;
     let list = contexts::machine_list(master).await?;
     let known = contexts::follow(context, &list)?.machines;
     let info = |machine: &Machine| {
-        list.machines.iter().find(|it| it.ip.parse() == Ok(machine.ip) && it.state != "down")
+        list.machines.iter().find(|it| it.ip.parse() == Ok(machine.ip) && it.state() != MachineState::Down)
     };
     let is_unfinished = |machine: &Machine| {
         info(machine).and_then(|it| it.unfinished.as_ref()).is_some_and(|work| work.starts_with("reboot"))
@@ -90,7 +91,8 @@ pub async fn run(master: &MasterClient, output: Output, args: &RebootArgs) -> an
         .filter(|it| machines.iter().any(|machine| info(machine).is_some_and(|own| own.name == it.machine)))
     {
         for effect in forecast.effects.iter().filter(|effect| {
-            effect.name.starts_with('/') && matches!(&*effect.outcome, "doesNotFit" | "down")
+            effect.name.starts_with('/')
+                && matches!(effect.outcome(), LossOutcome::DoesNotFit | LossOutcome::Down)
         }) {
             terminal::print_error(&format!("without {}, {} {}", forecast.machine, effect.name, effect.text));
         }
@@ -133,7 +135,7 @@ fn choose<'a>(
     if let Some(name) =
         names.iter().chain(all).find(|name| !known.iter().any(|machine| has_name(machine, name)))
     {
-        bail!("the context has no machine {name}; `clusterctl context add NAME ssh://HOST` adds one");
+        bail!("the context has no machine {name}; `clusterctl contexts add NAME ssh://HOST` adds one");
     }
     Ok(known
         .iter()
@@ -165,9 +167,9 @@ async fn whole_cluster(
     let AgentList { agents } = master.get("/v2/agents").await?;
     for agent in &agents {
         let host = &agent.hostname;
-        ensure!(agents::connection(agent) == "connected", "the agent on {host} does not answer");
+        ensure!(agent.is_responding(), "the agent on {host} does not answer");
         ensure!(
-            !matches!(&*agent.scheduling.state, "draining" | "drained")
+            !matches!(agent.scheduling.state(), SchedulingState::Draining | SchedulingState::Drained)
                 || own.is_some_and(|own| is_on(agent, own)),
             "{host} is drained, perhaps by another reboot; if none runs, `clusterctl status` shows how to go on"
         );
@@ -199,8 +201,8 @@ async fn reboot(
         Some(agent) => master.execute(Method::POST, &format!("/v2/agents/{}/{verb}", agent.id), None).await,
         None => Ok(()),
     };
-    let was_cordoned =
-        work == Some("rebootCordoned") || agent.is_some_and(|agent| agent.scheduling.state == "cordoned");
+    let was_cordoned = work == Some("rebootCordoned")
+        || agent.is_some_and(|agent| agent.scheduling.state() == SchedulingState::Cordoned);
     let restore = if was_cordoned { "cordon" } else { "resume" };
     let had_docker = remote(machine, DOCKER_WORKS).await.is_ok();
     let before = apps(master).await?;

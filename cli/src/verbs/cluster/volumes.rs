@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use api::{MirrorInfo, VolumeInfo, VolumeList};
+use api::{MirrorInfo, TransferState, VolumeInfo, VolumeList, VolumeState};
 use client::{MasterClient, Method};
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
@@ -142,9 +142,9 @@ pub async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listi
 fn volume_lines(volumes: Vec<VolumeInfo>) -> Vec<String> {
     let mut rows = table(&["VOLUME", "OF", "PATHS", "HOST", "MIB", "MIB USED", "STATE"]);
     for volume in &volumes {
-        let style = match &*volume.state {
-            "used" => GREEN,
-            "lost" => RED,
+        let style = match volume.state() {
+            VolumeState::Used => GREEN,
+            VolumeState::Lost => RED,
             _ => YELLOW,
         };
         rows.add_row([
@@ -184,10 +184,10 @@ fn activity(volume: &VolumeInfo) -> String {
         };
     };
     let to = transfer.to.as_ref().map_or_else(String::new, |host| format!(" to {host}"));
-    let step = match &*transfer.state {
-        "waiting" => "waiting for its turn",
-        "held" => "the task is stopped",
-        other => other,
+    let step = match transfer.state() {
+        TransferState::Waiting => "waiting for its turn",
+        TransferState::Held => "the task is stopped",
+        _ => &transfer.state,
     };
     format!("{}{to}: {step}", transfer.kind)
 }
@@ -434,7 +434,7 @@ fn print_place(volume: &VolumeInfo, detach: bool) {
 async fn await_transfer(master: &MasterClient, output: Output, before: &VolumeInfo) -> anyhow::Result<Value> {
     let (name, progress) = (name_of(before), TransferProgress::new("copied", None));
     let (mut said, mut counted, mut switched_at) = (String::new(), 0, None);
-    let expects_task = before.state != "idle" && before.owner.starts_with('/');
+    let expects_task = before.state() != VolumeState::Idle && before.owner.starts_with('/');
     loop {
         let answer: Value = master.get(&path_of(before)).await?;
         let volume: VolumeInfo = parse(&answer)?;
@@ -469,7 +469,7 @@ async fn await_transfer(master: &MasterClient, output: Output, before: &VolumeIn
 /// Returns the volumes on an agent that are not about to be deleted.
 pub(super) async fn on_agent(master: &MasterClient, agent: &str) -> anyhow::Result<Vec<VolumeInfo>> {
     let volumes = master.get::<VolumeList>("/v1/volumes").await?.volumes.into_iter();
-    Ok(volumes.filter(|volume| volume.agent_id == agent && volume.state != "released").collect())
+    Ok(volumes.filter(|volume| volume.agent_id == agent && volume.state() != VolumeState::Released).collect())
 }
 
 /// Moves each volume of an agent that has a current mirror to that. Returns a line for each move, also if it has failed.
@@ -480,7 +480,7 @@ pub(super) async fn move_to_mirrors(master: &MasterClient, agent: &str) -> anyho
         let mirror =
             volume.mirror.as_ref().filter(|mirror| mirror.taken_at.is_some() && mirror.failure.is_none());
         let Some(MirrorInfo { host: Some(host), together, .. }) = mirror else { continue };
-        if volume.state != "used" || covered.contains(&volume.owner) {
+        if volume.state() != VolumeState::Used || covered.contains(&volume.owner) {
             continue;
         }
         covered.extend(together.iter().cloned());

@@ -8,6 +8,7 @@ use client::MasterClient;
 use compose::Options;
 use spec::wire::exec::ExecOptions;
 
+use super::services::DockerState;
 use super::services::{self, containers, state_of};
 use crate::args::{CopyEnd, CpArgs, LogsArgs, Output, ProcessArgs, ReplicaArg, ServiceLogsArgs};
 use crate::output::terminal;
@@ -38,7 +39,7 @@ pub async fn exec(
     let name = &args.words[0];
     ensure!(!args.command().is_empty(), "name a command, as in `clusterctl compose exec {name} sh`");
     let (_, tasks) = services::replicas(master, options, name, replica).await?;
-    ensure!(state_of(&tasks[0]) == "running", "the service {name} is not running");
+    ensure!(state_of(&tasks[0]) == DockerState::Running, "the service {name} is not running");
     let with_value = |name: &String| match options.environment.get(name) {
         Some(value) => format!("{name}={value}"),
         None => name.clone(),
@@ -57,7 +58,7 @@ pub async fn top(master: &MasterClient, options: &Options, names: &[String]) -> 
     let listing = ExecOptions { processes: true, ..ExecOptions::default() };
     for service in services::read(master, options, names).await?.1 {
         for (task, number) in containers(&service).into_iter().zip(1..) {
-            if state_of(task) == "running" {
+            if state_of(task) == DockerState::Running {
                 terminal::print(&format!("{}-{number} on {}", service.definition.name(), task.host));
                 Session::open(master, &task.id, &[], Streams::default(), &listing).await?.run().await?;
             }

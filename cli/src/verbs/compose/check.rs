@@ -71,7 +71,7 @@ pub async fn check(
                     "{name} is a secret of another group. Declare it under `secrets`, so that each project has its own, or leave it \
                      out with an override file"
                 ),
-                false => format!("its external secret is missing: clusterctl secret put {name}"),
+                false => format!("its external secret is missing: clusterctl secrets put {name}"),
             };
             errors.push(format!("{}: {problem}", place(project, service)));
         }

@@ -13,6 +13,7 @@ use spec::wire::TaskControl;
 
 use super::deployed::REMOVAL;
 use super::progress::ServiceLines;
+use super::services::DockerState;
 use super::services::{Service, ServiceOutline, containers, state_of};
 use crate::verbs::apps::status::app_status;
 use crate::verbs::wait::POLL_INTERVAL;
@@ -114,11 +115,11 @@ async fn apply_to(
         let OneApp::<ServiceOutline> { app } = master.get(&app_path(id)).await?;
         let tasks = containers(&app);
         // A task that the restart has created may already be over.
-        let is_over = |task: &TaskInfo| has_ended && state_of(task) == "exited";
+        let is_over = |task: &TaskInfo| has_ended && state_of(task) == DockerState::Exited;
         let is_pending =
             |task: &&&TaskInfo| !is_over(task) && !is_done(task, action, asked.get(&task.id).copied());
         let pending: Vec<_> = tasks.iter().filter(is_pending).collect();
-        for task in pending.iter().filter(|task| state_of(task) != "created") {
+        for task in pending.iter().filter(|task| state_of(task) != DockerState::Created) {
             if !asked.contains_key(&task.id) {
                 asked.insert(task.id.clone(), starts_of(task));
                 send(master, task, action).await?;
@@ -163,10 +164,12 @@ fn starts_of(task: &TaskInfo) -> u32 {
 /// Whether a task is as the action wants it. `asked_at` is the number of its starts when it was asked.
 fn is_done(task: &TaskInfo, action: &TaskControl, asked_at: Option<u32>) -> bool {
     match (action, asked_at) {
-        (TaskControl::Stop { .. }, _) => state_of(task) == "exited",
-        (TaskControl::Signal { .. }, _) => asked_at.is_some() || state_of(task) != "running",
+        (TaskControl::Stop { .. }, _) => state_of(task) == DockerState::Exited,
+        (TaskControl::Signal { .. }, _) => asked_at.is_some() || state_of(task) != DockerState::Running,
         (_, Some(starts)) => starts_of(task) > starts,
-        (TaskControl::Start, None) => matches!(state_of(task), "running" | "restarting"),
+        (TaskControl::Start, None) => {
+            matches!(state_of(task), DockerState::Running | DockerState::Restarting)
+        }
         (TaskControl::Restart { .. }, None) => false,
     }
 }

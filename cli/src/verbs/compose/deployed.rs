@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::ensure;
-use api::{AppStatus, RouteInfo, RouteList, SecretList, VolumeList};
+use api::{AppStatus, RouteInfo, RouteList, SecretList, TaskPhase, VolumeList};
 use base::time::Timestamp;
 use client::MasterClient;
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, group_id};
 use serde_json::Value;
 
+use super::services::DockerState;
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
 use crate::output::table::{paint, table, text};
 use crate::verbs::apps::below;
@@ -120,7 +121,7 @@ fn state<'r>(app: &Value, mut routes: impl Iterator<Item = &'r RouteInfo>, now: 
     let count = |value: &Value| value.as_u64().unwrap_or(0);
     let (wanted, running) = (count(&app["instances"]), count(&app["tasksRunning"]));
     let silent = count(&app["tasksSilent"]);
-    let is_lost = |task: &Value| task["state"] == "TASK_UNREACHABLE";
+    let is_lost = |task: &Value| task["state"].as_str().map(TaskPhase::of) == Some(TaskPhase::Unreachable);
     if running <= silent
         && (silent > 0 || app["tasks"].as_array().is_some_and(|tasks| tasks.iter().any(is_lost)))
     {
@@ -132,8 +133,8 @@ fn state<'r>(app: &Value, mut routes: impl Iterator<Item = &'r RouteInfo>, now: 
     let in_state =
         |state| tasks.iter().filter(|task| super::services::state_of(task) == state).count() as u64;
     let others = [
-        (in_state("exited").saturating_sub(succeeded), "stopped", YELLOW),
-        (in_state("restarting"), "restarting", RED),
+        (in_state(DockerState::Exited).saturating_sub(succeeded), "stopped", YELLOW),
+        (in_state(DockerState::Restarting), "restarting", RED),
         (count(&app["tasksHealthy"]).min(running), "healthy", GREEN),
         (count(&app["tasksUnhealthy"]), "unhealthy", RED),
         (succeeded, "completed", GREEN),

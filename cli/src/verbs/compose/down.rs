@@ -15,6 +15,7 @@ use spec::wire::TaskControl;
 use super::control;
 use super::deployed::{DeployedProject, REMOVAL};
 use super::progress::{self, ServiceLines};
+use super::services::DockerState;
 use super::services::{self, Service, containers, state_of};
 use crate::args::{DownArgs, Output, RmArgs};
 use crate::output::table::{print_done, print_json};
@@ -57,7 +58,8 @@ pub async fn down(
         let runs = |service: &&Service| {
             let mut tasks = containers(service).into_iter();
             service.definition.restart_in_place
-                && tasks.all(|task| state_of(task) != "created" && task.agent_silent_seconds.is_none())
+                && tasks
+                    .all(|task| state_of(task) != DockerState::Created && task.agent_silent_seconds.is_none())
         };
         let running = services.iter().filter(runs).cloned().collect();
         control::apply(master, running, &TaskControl::Stop { timeout_seconds }).await?;
@@ -98,7 +100,7 @@ pub async fn rm(
 fn has_exited(service: &Service) -> bool {
     let tasks = containers(service);
     service.scheduled_runs.is_none()
-        && tasks.iter().all(|task| state_of(task) == "exited")
+        && tasks.iter().all(|task| state_of(task) == DockerState::Exited)
         && (service.finished.is_some() || !tasks.is_empty())
 }
 

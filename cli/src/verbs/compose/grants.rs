@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
 use anyhow::anyhow;
-use api::CallerInfo;
+use api::{CallerInfo, CallerRole};
 use client::{MasterClient, Method};
 use serde_json::{Value, json};
 use spec::{Grant, MissingGrant};
@@ -34,7 +34,7 @@ impl Needs {
         let caller: CallerInfo = master.get("/v1/whoami").await?;
         let commands = self.commands(&caller.group);
         let command = commands.join(" && ");
-        if caller.role != "admin" || args.plan {
+        if caller.role() != CallerRole::Admin || args.plan {
             return Err(local::refusal(reasons, &commands));
         }
         if !args.grant {
@@ -62,7 +62,7 @@ impl Needs {
             let grants = self.grants.iter().filter(|missing| missing.group == group);
             let options: Vec<String> = grants.map(|missing| missing.grant.to_string()).collect();
             let group = if token_group.ends_with('*') { token_group } else { group };
-            format!("clusterctl policy set {} {}", shell::quote(group), options.join(" "))
+            format!("clusterctl policies set {} {}", shell::quote(group), options.join(" "))
         });
         self.network.then(|| "clusterctl network enable".to_owned()).into_iter().chain(policies).collect()
     }
@@ -94,7 +94,7 @@ mod tests {
             network: true,
             grants: grants.map(|grant| MissingGrant { group: "/a-1".into(), grant }).into(),
         };
-        let policy = r"clusterctl policy set /a-1 --host-path '/srv/it'\''s `x`' --privileged yes";
+        let policy = r"clusterctl policies set /a-1 --host-path '/srv/it'\''s `x`' --privileged yes";
         assert_eq!(needs.commands("/"), ["clusterctl network enable", policy]);
         assert_eq!(needs.commands("/a-*")[1], policy.replace("/a-1", "'/a-*'"));
     }

@@ -10,6 +10,7 @@ use compose::translate::PROJECT_LABEL;
 use serde_json::{Value, json};
 
 use super::deployed;
+use super::services::DockerState;
 use super::services::{self, Service, ServiceOutline, containers, state_of};
 use crate::args::{FormatArgs, Output, PsArgs, ReplicaArg};
 use crate::output::table::table;
@@ -51,22 +52,23 @@ fn records_of(service: &Service) -> Vec<Value> {
     let failure = service.last_failure.as_ref().and_then(|failure| failure.exit_code).unwrap_or(1);
     let ended =
         (0..finished.succeeded).map(|_| (None, 0)).chain((0..finished.failed).map(|_| (None, failure)));
-    let code_of =
-        |task: &TaskInfo| task.restarts.as_ref()?.last_exit_code.filter(|_| state_of(task) != "running");
+    let code_of = |task: &TaskInfo| {
+        task.restarts.as_ref()?.last_exit_code.filter(|_| state_of(task) != DockerState::Running)
+    };
     let present = containers(service).into_iter().map(|task| (Some(task), code_of(task).unwrap_or(0)));
     let record = |((task, code), number): ((Option<&TaskInfo>, i32), u32)| {
-        let state = task.map_or("exited", state_of);
+        let state = task.map_or(DockerState::Exited, state_of);
         let health = match task.and_then(|task| task.health_check_results.first()) {
-            _ if state != "running" || app.health_checks.is_empty() => "",
+            _ if state != DockerState::Running || app.health_checks.is_empty() => "",
             Some(result) if result.alive => "healthy",
             Some(result) if result.consecutive_failures > 0 => "unhealthy",
             _ => "starting",
         };
         let status = match state {
-            "running" if health.is_empty() => "Up".to_owned(),
-            "running" => format!("Up ({health})"),
-            "exited" => format!("Exited ({code})"),
-            "restarting" => format!("Restarting ({code})"),
+            DockerState::Running if health.is_empty() => "Up".to_owned(),
+            DockerState::Running => format!("Up ({health})"),
+            DockerState::Exited => format!("Exited ({code})"),
+            DockerState::Restarting => format!("Restarting ({code})"),
             _ => "Created".to_owned(),
         } + crate::verbs::tasks::role(task.and_then(|task| task.primary));
         let number = task.map_or(number, |task| app.number_of(task, number));

@@ -140,7 +140,7 @@ pub async fn run(
             let mut translation = local::translate(&local::load(&options)?, true, Default::default())?;
             volumes::name_sources(&mut translation);
             for name in translation.secrets.keys() {
-                local::warn(&format!("the definitions need a secret: clusterctl secret put {name}"));
+                local::warn(&format!("the definitions need a secret: clusterctl secrets put {name}"));
             }
             for build in &translation.builds {
                 local::warn(&format!(

@@ -174,7 +174,7 @@ fn group_of(app: &NetworkAddressInfo) -> &str {
 }
 
 fn separations(apps: &[NetworkAddressInfo], project: &str, group: &str) -> Vec<String> {
-    let command = |to: &str, from: &str| format!("clusterctl policy set {to} --reachable-from {from}");
+    let command = |to: &str, from: &str| format!("clusterctl policies set {to} --reachable-from {from}");
     let admits = |app: &NetworkAddressInfo, from| {
         app.reachable_from.iter().any(|allowed| allowed == ALL || allowed == from)
     };

@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use api::{AppStatus, FailureInfo};
+use api::{AppStatus, FailureInfo, TaskPhase, WaitKind};
 use client::{MasterClient, Method, app_path};
 use compose::translate::definition::{AppDefinition, Route, UpgradeStrategy};
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, app_id};
@@ -227,9 +227,13 @@ async fn placed_task(master: &MasterClient, id: &str, service: &str) -> anyhow::
             return Ok(task.id.clone());
         }
         if let Some(wait) =
-            status.waits.iter().find(|wait| wait.advice.is_some() || wait.cause == "placement")
+            status.waits.iter().find(|wait| wait.advice.is_some() || wait.cause() == WaitKind::Placement)
         {
-            ensure!(wait.cause != "infeasible", "no machine can run it: {}", reason_and_advice(wait));
+            ensure!(
+                wait.cause() != WaitKind::Infeasible,
+                "no machine can run it: {}",
+                reason_and_advice(wait)
+            );
             lines.set(id, "Waiting", Some(&reason_and_advice(wait)));
         }
         sleep(POLL_INTERVAL).await;
@@ -246,7 +250,7 @@ async fn end_of(
     loop {
         let status: AppStatus = app_status(master, id).await?;
         match status.tasks.iter().find(|listed| listed.id == task) {
-            Some(listed) if until_running && listed.state == "TASK_RUNNING" => return Ok(None),
+            Some(listed) if until_running && listed.state() == TaskPhase::Running => return Ok(None),
             Some(_) => sleep(POLL_INTERVAL).await,
             // This count outlasts the list of ended tasks.
             None if status.finished.is_some_and(|finished| finished.succeeded > 0) => {

@@ -235,11 +235,11 @@ pub async fn follow(
             "the project is deployed, but the machine of service {names} is not responding; `clusterctl status` shows how to recover"
         ),
         WaitResult::TimedOut | WaitResult::Unproven => format!(
-            "service {names} is not ready after {} s. The cluster keeps trying; --wait-timeout sets how long to wait",
+            "service {names} is not ready after {} s. The cluster keeps trying; --timeout sets how long to wait",
             args.timeout.as_secs()
         ),
         WaitResult::Unstable { .. } | WaitResult::Failing { .. } => format!(
-            "service {names} keeps failing. The cluster keeps trying; with --max-failures 0, `up` waits until --wait-timeout"
+            "service {names} keeps failing. The cluster keeps trying; with --max-failures 0, `up` waits until --timeout"
         ),
         WaitResult::Unhealthy { .. } => format!("service {names} is unhealthy"),
         WaitResult::Blocked { .. } => format!("no machine can run the service {names}"),

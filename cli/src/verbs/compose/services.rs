@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
-use api::{AppInfo, TaskInfo};
+use api::{AppInfo, TaskInfo, TaskPhase};
 use client::MasterClient;
 use compose::Options;
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL};
@@ -80,17 +80,26 @@ pub fn all_of(deployed: &DeployedProject) -> anyhow::Result<Vec<Service>> {
 /// Returns the tasks of a service in the order of their numbers.
 pub fn containers(service: &Service) -> Vec<&TaskInfo> {
     let mut tasks: Vec<_> = service.tasks.iter().flatten().collect();
-    tasks.sort_by_key(|task| (task.state == "TASK_KILLING", task.index, &task.id));
+    tasks.sort_by_key(|task| (task.state() == TaskPhase::Killing, task.index, &task.id));
     tasks
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DockerState {
+    Created,
+    Running,
+    Restarting,
+    Exited,
+}
+
 /// Returns the state of a task as Docker names it.
-pub fn state_of(task: &TaskInfo) -> &'static str {
+pub fn state_of(task: &TaskInfo) -> DockerState {
     match task.restarts.as_ref().map(|restarts| restarts.stage) {
-        Some(RestartStage::Stopped) => "exited",
-        Some(RestartStage::Restarting) => "restarting",
-        None if task.started_at.is_none() => "created",
-        _ => "running",
+        Some(RestartStage::Stopped) => DockerState::Exited,
+        Some(RestartStage::Restarting) => DockerState::Restarting,
+        None if task.started_at.is_none() => DockerState::Created,
+        _ => DockerState::Running,
     }
 }
 
@@ -110,9 +119,13 @@ pub async fn replicas(
             .find(|(task, position)| service.definition.number_of(task, *position) as usize == index.get());
         tasks = vec![found.with_context(|| format!("the service {name} has no container {index}"))?.0];
     }
-    tasks.retain(|task| state_of(task) != "created");
+    tasks.retain(|task| state_of(task) != DockerState::Created);
     tasks.sort_by_key(|task| {
-        (state_of(task) != "running", task.agent_silent_seconds.is_some(), task.primary != Some(true))
+        (
+            state_of(task) != DockerState::Running,
+            task.agent_silent_seconds.is_some(),
+            task.primary != Some(true),
+        )
     });
     ensure!(!tasks.is_empty(), "the service {name} is not running");
     Ok((service, tasks))

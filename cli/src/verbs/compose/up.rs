@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use api::{ReleaseDocument, ReleaseEffects, ReleasePlan, RouteInfo};
+use api::{ReleaseDocument, ReleaseEffects, ReleasePlan, RouteInfo, TaskPhase};
 use base::time::Timestamp;
 use client::{MasterClient, StatusCode};
 use compose::Project;
@@ -17,6 +17,7 @@ use spec::wire::TaskControl;
 use super::deployed::{DeployedProject, id_of, service_of};
 use super::progress::{self, ServiceLines};
 use super::releases::PreparedRelease;
+use super::services::DockerState;
 use super::{check, control, images, local, network, older_masters, releases, secrets, services, volumes};
 use crate::args::{ChangeArgs, Expires, Output, UpArgs, WaitArgs};
 use crate::connection::has_status;
@@ -254,7 +255,9 @@ pub async fn run(
 }
 
 fn is_stopped(task: &api::TaskInfo) -> bool {
-    services::state_of(task) == "exited" && task.outdated != Some(true) && task.state != "TASK_KILLING"
+    services::state_of(task) == DockerState::Exited
+        && task.outdated != Some(true)
+        && task.state() != TaskPhase::Killing
 }
 
 /// Starts the stopped containers of some apps, unless they are about to be replaced.

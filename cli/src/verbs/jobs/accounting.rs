@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context;
-use api::{RunDetails, RunSummary, UsageReport};
+use api::{RunDetails, RunPhase, RunSummary, UsageReport};
 use client::MasterClient;
 use serde_json::Value;
 
@@ -51,7 +51,11 @@ pub async fn runs(master: &MasterClient, output: Output, args: &RunsArgs) -> any
             hosts(&run),
         ]);
         rows.add_note(&run.array.as_ref().map(array::summary).unwrap_or_default());
-        rows.add_note(&wait.or(run.reason.filter(|_| run.status != "SUCCESS")).unwrap_or_default());
+        rows.add_note(
+            &wait
+                .or(run.reason.filter(|_| RunPhase::of(&run.status) != RunPhase::Success))
+                .unwrap_or_default(),
+        );
     }
     let empty = if args.all { "there are no runs" } else { "no run is active; --all also lists ended ones" };
     Ok(Listing::Lines(rows.lines(&[3, 4, 5, 6, 7], empty)))

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use api::{ArrayInfo, RunDetails, RunTaskInfo};
+use api::{ArrayInfo, RunDetails, RunTaskInfo, TaskPhase};
 use base::ids::RunId;
 use base::limits::BODY_BYTES_MAX;
 use client::{MasterClient, StatusCode};
@@ -231,7 +231,7 @@ impl<'a> IndexResults<'a> {
             return problems;
         }
         let failed: BTreeSet<String> = array.failed_indexes.iter().copied().map(index_name).collect();
-        let is_success = |task: &RunTaskInfo| task.status == "TASK_FINISHED";
+        let is_success = |task: &RunTaskInfo| task.status() == TaskPhase::Finished;
         // The latest attempt of an index is listed last.
         let named = run.tasks.iter().rev().filter_map(|task| Some((task.instance.as_ref()?, task)));
         let ended = named.filter(|(name, task)| is_success(task) || failed.contains(*name));

@@ -174,7 +174,7 @@ mod tests {
             "--volume a:b",
             "--volume /a:ro",
             "--notice KILL",
-            "--tty --detach",
+            "--tty --no-wait",
         ] {
             assert!(run(wrong).is_none(), "{wrong}");
         }

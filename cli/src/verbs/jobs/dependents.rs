@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use api::{DependentRun, RunDetails};
+use api::{DependentRun, RunDetails, RunPhase};
 use base::ids::RunId;
 use client::{MasterClient, StatusCode};
 use tokio::time::sleep;
@@ -41,8 +41,8 @@ pub async fn follow(master: &MasterClient, run: &RunId) -> anyhow::Result<bool> 
                 print_note(line).await;
             }
         }
-        if parts.iter().all(|part| !matches!(&*part.status, "WAITING" | "ACTIVE")) {
-            let succeeded = parts.iter().filter(|part| part.status == "SUCCESS").count();
+        if parts.iter().all(|part| !matches!(part.status(), RunPhase::Waiting | RunPhase::Active)) {
+            let succeeded = parts.iter().filter(|part| part.status() == RunPhase::Success).count();
             print_note(match parts.len() {
                 0 => format!("no job depends on {}", run.job),
                 all => format!("dependent jobs: {succeeded} of {all} succeeded"),
@@ -58,11 +58,11 @@ pub async fn follow(master: &MasterClient, run: &RunId) -> anyhow::Result<bool> 
 fn line_of(part: &DependentRun) -> Option<String> {
     let (job, reason) = (&part.job_id, text(part.reason.as_ref()));
     let run = format!("{job}/{}", text(part.id.as_ref()));
-    Some(match &*part.status {
-        "WAITING" => return None,
-        "ACTIVE" => format!("{run} was triggered"),
-        "SUCCESS" => format!("{run} has succeeded"),
-        "SKIPPED" => format!("{job} does not start: {reason}"),
+    Some(match part.status() {
+        RunPhase::Waiting => return None,
+        RunPhase::Active => format!("{run} was triggered"),
+        RunPhase::Success => format!("{run} has succeeded"),
+        RunPhase::Skipped => format!("{job} does not start: {reason}"),
         _ => format!("{run} has failed: {reason}; `clusterctl logs {run}` shows its output"),
     })
 }

@@ -155,7 +155,7 @@ fn not_run_text(job: &JobInfo, now: Timestamp) -> String {
             Some(next) => format!("; its next run begins {}", time_until(Some(next.0), now)),
             None => String::new(),
         };
-    format!("the job has not run yet{next}. To start it now: clusterctl jobs --start {}", job.id)
+    format!("the job has not run yet{next}. To start it now: clusterctl jobs start {}", job.id)
 }
 
 /// Returns the run to stop: the one with this id, or the active one of the job with this id.
@@ -431,7 +431,7 @@ mod tests {
                 "2020-01-01T00:00:00Z".parse().unwrap(),
             )
         };
-        let (at, start) = ("2020-01-01T03:00:00.000+0000", "To start it now: clusterctl jobs --start report");
+        let (at, start) = ("2020-01-01T03:00:00.000+0000", "To start it now: clusterctl jobs start report");
         let scheduled = format!("the job has not run yet; its next run begins in 3h. {start}");
         assert_eq!(told(json!([{"enabled": true, "nextRunAt": at}])), scheduled);
         for schedules in [json!([]), json!([{"enabled": false, "nextRunAt": at}])] {

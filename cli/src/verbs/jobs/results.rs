@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use api::{ResultsBudget, RunDetails, RunResults, SavedTaskInfo};
+use api::{ResultsBudget, RunDetails, RunPhase, RunResults, SavedTaskInfo, TaskPhase};
 use base::ids::RunId;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
@@ -128,7 +128,7 @@ pub(super) async fn report_saved(
     saved.failure.iter().for_each(|failure| terminal::print_error(failure));
     if !saved.checkpoints.is_empty() {
         let failed = if ended.array.is_some() { " --failed" } else { "" };
-        terminal::print_error(&match ended.status == "SUCCESS" {
+        terminal::print_error(&match ended.status() == RunPhase::Success {
             true => format!("to fetch its last checkpoint: clusterctl collect {id}"),
             false => {
                 format!(
@@ -138,8 +138,8 @@ pub(super) async fn report_saved(
                 )
             }
         });
-        if ended.status != "SUCCESS"
-            && ended.tasks.iter().filter(|task| task.status == "TASK_FAILED").count() > 1
+        if ended.status() != RunPhase::Success
+            && ended.tasks.iter().filter(|task| task.status() == TaskPhase::Failed).count() > 1
         {
             terminal::print_error(
                 "if the program cannot read that checkpoint, --resume=previous takes the one before it",
@@ -153,7 +153,7 @@ pub(super) async fn report_saved(
 pub(super) async fn unresumed_note(master: &MasterClient, id: &RunId) -> Option<String> {
     let before = runs_before(master, id).await.ok()?.into_iter().next()?;
     let RunFiles { id, run, saved } = RunFiles::of_one(master, before).await.ok()?;
-    (run.status != "SUCCESS" && !saved.checkpoints.is_empty()).then(|| {
+    (run.status() != RunPhase::Success && !saved.checkpoints.is_empty()).then(|| {
         format!(
             "note: this run starts from the beginning. --resume={} would continue the one before it",
             id.name()
@@ -304,7 +304,7 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
         is_complete = files.fetch(&mut collection, &tasks, &paths).await;
         // An attempt that has failed without saving may have begun with the previous checkpoint, which has fewer results.
         let has_failed =
-            |id: &String| run.tasks.iter().any(|task| task.id == *id && task.status == "TASK_FAILED");
+            |id: &String| run.tasks.iter().any(|task| task.id == *id && task.status() == TaskPhase::Failed);
         let mut ahead = Vec::from_iter(saved.checkpoints.iter().map(saved_task));
         ahead.retain(|it| {
             tasks.iter().any(|last| {
@@ -367,12 +367,17 @@ pub async fn attach(master: &MasterClient, output: Output, run: &str) -> anyhow:
     {
         print_saved(master, output, &files.saved).await?;
     } else {
-        logs::run(master, output, LogsArgs { id: id.to_string(), follow: true, ..LogsArgs::default() })
-            .await?;
+        logs::print(
+            master,
+            output,
+            LogsArgs { id: id.to_string(), follow: true, ..LogsArgs::default() },
+            None,
+        )
+        .await?;
     }
     let ended = array::wait_for_end(master, id).await?;
     report_saved(master, id, &ended, "").await;
-    if ended.status == "SUCCESS" {
+    if ended.status() == RunPhase::Success {
         return Ok(ExitCode::SUCCESS);
     }
     terminal::print_error(&format!("{id} has failed: {}", text(ended.reason.as_ref())));

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use api::{CallerInfo, Rejections, RunDetails, RunParameters};
+use api::{CallerInfo, Rejections, RunDetails, RunParameters, RunPhase};
 use base::ids::RunId;
 use client::{MasterClient, Method, StatusCode};
 use futures_util::FutureExt;
@@ -96,7 +96,7 @@ async fn save_and_run(master: &MasterClient, output: Output, args: &RunArgs) -> 
         };
         ensure!(
             !args.detach || args.results.collect.iter().all(|path| kept().any(|kept| path.starts_with(kept))),
-            "--job leaves the job as it is, so with --detach its `results.paths` must have what --collect names"
+            "--job leaves the job as it is, so with --no-wait its `results.paths` must have what --collect names"
         );
         return run_to_end(master, output, args, &job).await;
     }
@@ -275,7 +275,7 @@ async fn run_to_end(
         let ended = follow(master, output, args, job, &run).await?;
         if saves_files(job)
             && report_saved(master, &run, &ended.ended, &unsaved_options(args)).await
-            && ended.ended.status != "SUCCESS"
+            && ended.ended.status() != RunPhase::Success
             && let Some(path) = job["checkpoint"]["path"].as_str()
         {
             terminal::print_error(&format!(
@@ -358,7 +358,7 @@ async fn finish(
             }
         };
     let is_whole = is_collected && have_succeeded;
-    Ok(if is_whole || followed.ended.status != "SUCCESS" { code } else { ExitCode::FAILURE })
+    Ok(if is_whole || followed.ended.status() != RunPhase::Success { code } else { ExitCode::FAILURE })
 }
 
 /// A run that a master has started.
@@ -429,7 +429,7 @@ fn is_unread(error: &anyhow::Error) -> bool {
 /// Returns the exit code of a run that has ended, and prints why it has failed.
 fn exit_code(args: &RunArgs, run: &RunId, followed: &FollowedRun) -> ExitCode {
     let ended = &followed.ended;
-    if ended.status == "SUCCESS" {
+    if ended.status() == RunPhase::Success {
         if followed.is_complete {
             return ExitCode::SUCCESS;
         }

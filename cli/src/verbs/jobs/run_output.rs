@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
-use api::{RunDetails, RunTaskInfo};
+use api::{RunDetails, RunTaskInfo, TaskPhase};
 use base::ids::RunId;
 use base::limits::OUTPUT_SPOOL_BYTES_MAX;
 use client::{BodyStream, MasterClient, StatusCode};
@@ -30,7 +30,8 @@ use crate::verbs::logs::log_lines::{LineFormat, Unwritable, is_error, print_note
 use crate::verbs::logs::log_tasks::{
     LogQueue, LogTask, TASKS_MAX, log_path, split_task_id, tasks_of_run, unended_tasks, unseen_tasks,
 };
-use crate::verbs::logs::{self, PrintedAmount, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
+use crate::verbs::logs::older_masters::{PrintedAmount, print_task};
+use crate::verbs::logs::{self, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
 
 /// Interval at which a small run is checked for new tasks and for its end. It grows with the run, up to five times.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -159,10 +160,10 @@ fn new_tasks(run: &RunDetails, known: &BTreeSet<String>) -> Vec<LogTask> {
 /// Returns the attempts of a run that did not succeed and are followed by another one, each with the message that says so.
 fn retries(run: &RunDetails) -> Vec<(String, String)> {
     let retry = |task: &RunTaskInfo| {
-        let how = match &*task.status {
+        let how = match task.status() {
             _ if task.eviction.is_some() => return None,
-            "TASK_FAILED" => "failed",
-            "TASK_KILLED" => "was stopped",
+            TaskPhase::Failed => "failed",
+            TaskPhase::Killed => "was stopped",
             _ => return None,
         };
         let (instance, number) = split_task_id(&task.id);
@@ -181,7 +182,7 @@ pub(super) fn is_lost_and_replaced(run: &RunDetails, id: &str) -> bool {
     let mut attempts = run.tasks.iter().map(|task| split_task_id(&task.id));
     run.tasks
         .iter()
-        .any(|task| task.id == id && task.status == "TASK_FAILED" && task.exit_code.flatten().is_none())
+        .any(|task| task.id == id && task.status() == TaskPhase::Failed && task.exit_code.flatten().is_none())
         && attempts.any(|other| other.0 == instance && other.1 > number)
 }
 
@@ -202,12 +203,11 @@ fn new_evictions(run: &RunDetails, told: &mut BTreeSet<u32>) -> Vec<String> {
 
 /// Whether a log certainly was the whole output of its task, unchanged.
 fn is_certainly_whole(printed: PrintedAmount, is_container: bool) -> bool {
-    let PrintedAmount { bytes, lines, has_gap, has_replacement } = printed;
-    !has_gap
-        && match is_container {
-            true => bytes < CONTAINER_BYTES_KEPT_MIN && lines < CONTAINER_LINES_KEPT_MIN && !has_replacement,
-            false => bytes < PROCESS_BYTES_KEPT_MIN,
-        }
+    let PrintedAmount { bytes, lines, has_replacement } = printed;
+    match is_container {
+        true => bytes < CONTAINER_BYTES_KEPT_MIN && lines < CONTAINER_LINES_KEPT_MIN && !has_replacement,
+        false => bytes < PROCESS_BYTES_KEPT_MIN,
+    }
 }
 
 struct RunPrinter<'a> {
@@ -318,7 +318,7 @@ impl RunPrinter<'_> {
         tasks.sort_by_key(|task| split_task_id(&task.id).1);
         self.queue.borrow_mut().waiting.extend(tasks.into_iter().map(|task| (task, None)));
         let has_run = |task: &&RunTaskInfo| {
-            task.status == "TASK_RUNNING"
+            task.status() == TaskPhase::Running
                 || task.exit_code.flatten().is_some() && !is_auxiliary(task.failed_container.as_deref())
         };
         let have_run = run.tasks.iter().filter(has_run);
@@ -383,7 +383,9 @@ impl RunPrinter<'_> {
 
     /// Prints the log of a task that has no spool. Fails if it may lack something.
     async fn print_log(&self, task: &LogTask) -> anyhow::Result<()> {
-        let printed = logs::follow_task(self.master, self.output, task, &self.unended).await?;
+        let args = crate::args::LogsArgs { follow: true, ..Default::default() };
+        let printed =
+            print_task(self.master, self.output, &args, task, task.instance.as_deref(), false).await?;
         ensure!(
             is_certainly_whole(printed, self.has_containers),
             "it was read from the task's log, which may drop or change large or binary output. To get every byte, upgrade \

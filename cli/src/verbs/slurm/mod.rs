@@ -9,7 +9,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use api::{AgentList, CallerInfo, JobInfo, Policies, RunDetails, RunParameters, RunSummary};
+use api::{
+    AgentList, CallerInfo, CallerRole, JobInfo, Policies, RunDetails, RunParameters, RunPhase, RunSummary,
+};
 use base::ids::JobId;
 use clap::Parser;
 use client::{ClientError, MasterClient, Method, StatusCode};
@@ -179,7 +181,7 @@ async fn send_signal(
     ensure!(filter.jobs.is_empty() || !rows.is_empty(), "no such job is running");
     for (row, task) in rows.iter().filter_map(|row| Some((row, row.task?))) {
         let is_own = row.summary.labels.get("SLURM_JOB_USER") == Some(&user_name(&caller));
-        ensure!(is_own || caller.role != "deploy", "job {} is not yours", row.number);
+        ensure!(is_own || caller.role() != CallerRole::Deploy, "job {} is not yours", row.number);
         let Verb::Exec(args) =
             Cli::try_parse_from(["clusterctl", "exec", "-T", &task.id, "sh", "-c", &request])?.verb
         else {
@@ -226,7 +228,7 @@ async fn sbatch(
         let run = master.get(&format!("/v1/jobs/{job}/runs/{}", run.id)).await?;
         let summary = RunSummary { run, ..RunSummary::default() };
         if summary.run.completed_at.is_some() {
-            if summary.run.status != "SUCCESS" {
+            if summary.run.status() != RunPhase::Success {
                 terminal::print_error(&format!(
                     "job {number} has failed. If it left no output file: clusterctl logs {job}"
                 ));

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use api::{RunDetails, TaskList};
+use api::{RunDetails, TaskList, TaskPhase};
 use base::ids::TaskId;
 use client::{MasterClient, RestSocket, app_path};
 use futures_util::stream::{SplitSink, SplitStream};
@@ -165,7 +165,7 @@ pub(super) async fn running_tasks(
             let RunDetails { tasks, .. } = master.get(&run_path(&run)).await?;
             let running = tasks
                 .into_iter()
-                .filter(|task| state_of(&task.status, &task.containers, container) == "TASK_RUNNING");
+                .filter(|task| state_of(task.status(), &task.containers, container) == TaskPhase::Running);
             (running.map(|task| task.id).collect(), "run", format!("`clusterctl runs {id}`"))
         }
         None => {
@@ -176,7 +176,7 @@ pub(super) async fn running_tasks(
             });
             let running = tasks
                 .into_iter()
-                .filter(|task| state_of(&task.state, &task.containers, container) == "TASK_RUNNING");
+                .filter(|task| state_of(task.state(), &task.containers, container) == TaskPhase::Running);
             (running.map(|task| task.id).collect(), "app", format!("`clusterctl tasks {id}`"))
         }
     };

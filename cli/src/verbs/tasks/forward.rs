@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use api::{CallerInfo, TaskList};
+use api::{CallerInfo, CallerRole, TaskList};
 use base::limits::EXEC_MESSAGE_BYTES_MAX;
 use client::{MasterClient, RestSocket, app_path};
 use futures_util::future::try_join_all;
@@ -36,7 +36,11 @@ pub async fn run(master: &MasterClient, id: &str, ports: &[(u16, u16)]) -> anyho
     let has_primary = listed.is_ok_and(|list| list.tasks.iter().any(|task| task.primary.is_some()));
     require_0_5(master, "port forwarding").await?;
     let caller: CallerInfo = master.get("/v1/whoami").await?;
-    ensure!(caller.role != "view", "forwarding a port needs the role deploy, and {} has view", caller.name);
+    ensure!(
+        caller.role() != CallerRole::View,
+        "forwarding a port needs the role deploy, and {} has view",
+        caller.name
+    );
     master.discover_masters().await;
     let listeners = try_join_all(ports.iter().map(|(local, _)| local_port::listen(*local))).await?;
     let servers = listeners.iter().zip(ports).map(async |(listener, &(_, port))| {

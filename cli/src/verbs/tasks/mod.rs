@@ -8,7 +8,7 @@ pub mod top;
 use std::collections::BTreeSet;
 
 use anyhow::bail;
-use api::{KilledTasks, TaskInfo};
+use api::{KilledTasks, TaskInfo, TaskPhase};
 use base::ids::TaskId;
 use base::time::Timestamp;
 use client::{MasterClient, Method, app_path};
@@ -61,7 +61,7 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
     let mut said = BTreeSet::new();
     let mut rows = table(&["APP", "TASK", "STATE", "HEALTH", "HOST", "PORTS", "AGE"]);
     for task in tasks {
-        let shown = match task.restarts.as_ref().filter(|_| task.state == "TASK_STARTING") {
+        let shown = match task.restarts.as_ref().filter(|_| task.state() == TaskPhase::Starting) {
             Some(restarts) if restarts.stage == spec::wire::RestartStage::Restarting => "RESTARTING",
             Some(_) => "STOPPED",
             None => &task.state,
@@ -93,10 +93,10 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
 
 /// Formats the state of a task, with what is unusual about it.
 pub fn state(state: &str, is_outdated: bool, silent_seconds: Option<u64>) -> String {
-    let silence = silent_seconds.filter(|_| state != "TASK_UNREACHABLE");
-    let style = match state {
-        "TASK_RUNNING" if !is_outdated && silence.is_none() => GREEN,
-        "TASK_UNREACHABLE" => RED,
+    let silence = silent_seconds.filter(|_| TaskPhase::of(state) != TaskPhase::Unreachable);
+    let style = match TaskPhase::of(state) {
+        TaskPhase::Running if !is_outdated && silence.is_none() => GREEN,
+        TaskPhase::Unreachable => RED,
         _ => YELLOW,
     };
     let silence = silence.map_or_else(String::new, |seconds| format!(", agent silent {seconds}s"));
@@ -112,7 +112,7 @@ pub fn role(is_primary: Option<bool>) -> &'static str {
 /// Formats the combined result of the health checks of a task in `/v2/tasks`. Within the grace period a failing
 /// check has no counted failures. While the agent does not answer, the last results say nothing.
 fn health(task: &TaskInfo) -> String {
-    if task.state == "TASK_UNREACHABLE" || task.agent_silent_seconds.is_some() {
+    if task.state() == TaskPhase::Unreachable || task.agent_silent_seconds.is_some() {
         return "-".to_owned();
     }
     let results = &task.health_check_results;

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use api::{AppList, AppOutline, DeploymentInfo, DeploymentResult, ListedApp, OneApp, WaitInfo};
+use api::{AppList, AppOutline, DeploymentInfo, DeploymentResult, ListedApp, OneApp, WaitInfo, WaitKind};
 use base::time::Timestamp;
 use client::{MasterClient, Method, app_path};
 use serde_json::{Value, json as value};
@@ -270,7 +270,7 @@ impl DeploymentWatch {
         }
         format!(
             "interrupted; changes that a master has accepted continue. To cancel this one{}: clusterctl deployments \
-             --cancel {}",
+             cancel {}",
             removed_by_cancel(&self.created),
             self.deployment
         )
@@ -476,15 +476,15 @@ impl DeploymentStatus {
         {
             return Some(WaitResult::Unhealthy { app: wait.app.clone() });
         }
-        let stops = |wait: &WaitInfo| match &*wait.cause {
-            "infeasible" => failures_max > 0,
-            cause => cause == "ports" || is_decision(wait),
+        let stops = |wait: &WaitInfo| match wait.cause() {
+            WaitKind::Infeasible => failures_max > 0,
+            cause => cause == WaitKind::Ports || is_decision(wait),
         };
         let wait = self.waits.iter().find(|wait| stops(wait) && wait.needs_person)?;
         let app = wait.app.clone();
-        Some(match &*wait.cause {
-            "promotion" => WaitResult::Canaries { app },
-            "ports" | "infeasible" => WaitResult::Blocked { app },
+        Some(match wait.cause() {
+            WaitKind::Promotion => WaitResult::Canaries { app },
+            WaitKind::Ports | WaitKind::Infeasible => WaitResult::Blocked { app },
             _ => WaitResult::Stopped { app, reason: wait.reason.clone() },
         })
     }
@@ -496,28 +496,29 @@ impl DeploymentStatus {
         // The apps are asked for after the waits, and their tasks may have become healthy in between.
         let is_healthy =
             self.apps.iter().any(|(id, state)| id == app && state.as_ref().is_some_and(has_healthy_tasks));
-        let is_over = move |wait: &WaitInfo| match &*wait.cause {
-            "health" => is_healthy,
+        let is_over = move |wait: &WaitInfo| match wait.cause() {
+            WaitKind::Health => is_healthy,
             // The deployment replaces it.
-            cause => cause == "oldTask",
+            cause => cause == WaitKind::OldTask,
         };
         let waits = || self.waits.iter().filter(move |wait| wait.app == app && !is_over(wait));
-        let is_start = |wait: &WaitInfo| wait.cause == "start" && wait.advice.is_none();
+        let is_start = |wait: &WaitInfo| wait.cause() == WaitKind::Start && wait.advice.is_none();
         let told = waits().find(|wait| !is_start(wait) && !is_decision(wait)).map(reason_and_advice);
         told.or_else(|| waits().find_map(|wait| wait.progress.clone()))
     }
 
     /// Returns what holds an app up, beyond the usual steps of a start.
     pub fn obstacle(&self, app: &str) -> Option<String> {
-        let is_obstacle =
-            |wait: &WaitInfo| wait.advice.is_some() || wait.cause == "placement" || wait.has_failed_check();
+        let is_obstacle = |wait: &WaitInfo| {
+            wait.advice.is_some() || wait.cause() == WaitKind::Placement || wait.has_failed_check()
+        };
         let mut waits = self.waits.iter().filter(|wait| wait.app == app);
         waits.find_map(|wait| is_obstacle(wait).then(|| reason_and_advice(wait)).or(wait.progress.clone()))
     }
 
     /// Returns what keeps an agent from ending the tasks of an app that is removed, and what a person has to do.
     pub fn removal_reason(&self, app: &str) -> Option<String> {
-        let wait = self.waits.iter().find(|wait| wait.app == app && wait.cause == "end")?;
+        let wait = self.waits.iter().find(|wait| wait.app == app && wait.cause() == WaitKind::End)?;
         let advice = wait.advice.as_ref().map(|advice| format!("to do: {advice}"));
         let parts = wait.obstacle_to_end().map(str::to_owned).into_iter().chain(advice);
         parts.reduce(|obstacle, advice| format!("{obstacle}; {advice}"))
@@ -525,7 +526,7 @@ impl DeploymentStatus {
 
     /// Returns whether tasks find no room now. Other tasks may make room, or an agent may join, so the wait goes on.
     pub fn lacks_room(&self) -> bool {
-        self.waits.iter().any(|wait| wait.cause == "placement")
+        self.waits.iter().any(|wait| wait.cause() == WaitKind::Placement)
     }
 
     /// Returns whether a health check has failed. The task may still be starting, so the wait goes on.
@@ -626,7 +627,7 @@ fn done_or_running(app: &ListedApp) -> u64 {
 
 /// Whether a deployment waits for a decision. The result of the wait names the choices.
 pub fn is_decision(wait: &WaitInfo) -> bool {
-    matches!(&*wait.cause, "failure" | "promotion")
+    matches!(wait.cause(), WaitKind::Failure | WaitKind::Promotion)
 }
 
 /// Returns the reason of a wait and what a person has to do, unless the result of the wait says that.
@@ -752,7 +753,7 @@ impl DeploymentReport {
             }
             WaitResult::Detached => format!("deployment {id} is accepted; `clusterctl deployments` shows it"),
             WaitResult::TimedOut => format!(
-                "not complete after {} s. The deployment continues; to cancel it{}: clusterctl deployments --cancel {id}",
+                "not complete after {} s. The deployment continues; to cancel it{}: clusterctl deployments cancel {id}",
                 self.timeout.as_secs(),
                 removed_by_cancel(&self.created)
             ),
@@ -766,7 +767,7 @@ impl DeploymentReport {
                     1 => format!("to remove the new app: clusterctl remove {app}"),
                     // The deployment holds all of them.
                     _ => format!(
-                        "to roll back{}: clusterctl deployments --cancel {id}, or, once that deployment has finished, \
+                        "to roll back{}: clusterctl deployments cancel {id}, or, once that deployment has finished, \
                          clusterctl remove {app}",
                         removed_by_cancel(&self.created)
                     ),
@@ -777,18 +778,20 @@ impl DeploymentReport {
             }
             WaitResult::Failing { app, failures, is_new: false } => format!(
                 "{app} has failed {failures} times. It keeps restarting until you deploy a corrected file; to roll \
-                 back: clusterctl deployments --cancel {id}"
+                 back: clusterctl deployments cancel {id}"
             ),
             WaitResult::Incomplete => format!(
                 "deployment {id} has finished, but not every task is running (a command that exits is restarted). To \
                  see why: clusterctl status {app}"
             ),
             WaitResult::Cancelled => {
-                format!("deployment {id} was cancelled. To see the current state: clusterctl versions {app}")
+                format!(
+                    "deployment {id} was cancelled. To see the current state: clusterctl releases list {app}"
+                )
             }
             WaitResult::Replaced => format!(
                 "a newer change has replaced deployment {id}. To see the current state: clusterctl \
-                 versions {app}"
+                 releases list {app}"
             ),
             WaitResult::Unstable { app: unstable } => format!(
                 "tasks of {unstable} exit soon after starting. They keep restarting until you deploy a \
@@ -801,16 +804,16 @@ impl DeploymentReport {
             }
             WaitResult::Stopped { app, reason } => format!(
                 "the release of {app} is stopped: {reason}. Old tasks keep running, and are restarted if they \
-                 exit. To roll back: clusterctl deployments --cancel {id}; to try again: clusterctl deployments \
-                 --retry {id}; or deploy a corrected file"
+                 exit. To roll back: clusterctl deployments cancel {id}; to try again: clusterctl deployments \
+                 retry {id}; or deploy a corrected file"
             ),
             WaitResult::Blocked { app } => format!(
                 "{app} fits on no agent, and stays pending. Deploy a corrected file, or roll back: \
-                 clusterctl deployments --cancel {id}"
+                 clusterctl deployments cancel {id}"
             ),
             WaitResult::Unhealthy { app } => format!(
                 "{app} is unhealthy. The deployment continues if its health check passes after all. Deploy a corrected \
-                 file, or roll back: clusterctl deployments --cancel {id}"
+                 file, or roll back: clusterctl deployments cancel {id}"
             ),
             WaitResult::Reverted => format!(
                 "a new task failed, and the definitions before the change are restored. To see the failure: \
@@ -818,7 +821,7 @@ impl DeploymentReport {
             ),
             WaitResult::Canaries { app } => format!(
                 "canaries are running alongside the old tasks. To promote them: clusterctl promote {app}; to roll back: \
-                 clusterctl deployments --cancel {id}"
+                 clusterctl deployments cancel {id}"
             ),
         }
     }

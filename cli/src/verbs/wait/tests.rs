@@ -294,7 +294,7 @@ fn each_result_that_is_not_well_names_the_next_command() {
         let text = report.describe();
         assert!(!text.contains("not complete") || text.contains("after 1 s"), "{text}");
         let (_, command) = text.split_once(": clusterctl ").unwrap_or_else(|| panic!("{text}"));
-        assert!(command.contains("/a") || command.contains("--cancel d"), "{text}");
+        assert!(command.contains("/a") || command.contains("cancel d"), "{text}");
         assert!(
             !text.contains("clusterctl rollback"),
             "only the masters know whether a version has worked: {text}"
@@ -313,7 +313,7 @@ fn to_cancel_a_deployment_that_has_created_no_app_removes_none() {
         let (end, took, timeout) = (WaitResult::TimedOut, Duration::ZERO, Duration::ZERO);
         DeploymentReport { change, deployment, created, end, took, timeout }.describe()
     };
-    let cancel = ": clusterctl deployments --cancel d";
+    let cancel = ": clusterctl deployments cancel d";
     assert!(told(&[]).ends_with(&format!("to cancel it{cancel}")));
     assert!(told(&["/a"]).ends_with(&format!("to cancel it, which removes the new app /a{cancel}")));
     assert!(told(&["/a", "/b"]).ends_with(&format!("to cancel it, which removes the 2 new apps{cancel}")));
@@ -331,7 +331,7 @@ fn one_of_several_new_apps_that_fails_is_not_to_be_removed_alone() {
         text.split_once("a corrected file; ").expect("a way out").1.to_owned()
     };
     assert_eq!(way_out(&["/a"]), "to remove the new app: clusterctl remove /a");
-    let cancel = "to roll back, which removes the 2 new apps: clusterctl deployments --cancel d, or";
+    let cancel = "to roll back, which removes the 2 new apps: clusterctl deployments cancel d, or";
     assert!(way_out(&["/a", "/b"]).starts_with(cancel), "{}", way_out(&["/a", "/b"]));
 }
 

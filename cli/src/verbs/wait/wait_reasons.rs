@@ -1,6 +1,6 @@
 //! Says why the apps of a failed deployment do not run: what they wait for, and their last failures with the end of the log.
 
-use api::{AppStatus, FailureInfo, WaitInfo};
+use api::{AppStatus, FailureInfo, WaitInfo, WaitKind};
 use base::time::Timestamp;
 use client::MasterClient;
 use serde_json::{Value, json as value};
@@ -47,7 +47,7 @@ pub async fn print_reasons(master: &MasterClient, id: &str, version: Timestamp, 
 
 /// Prints the warnings for an app whose deployment has succeeded. A `perAgent` app may still wait for room on some agents.
 pub fn print_warnings(id: &str, status: &AppStatus) {
-    for wait in status.waits.iter().filter(|wait| wait.cause == "placement") {
+    for wait in status.waits.iter().filter(|wait| wait.cause() == WaitKind::Placement) {
         terminal::print_error(&format!("{}: {id}: {}", paint(YELLOW, "warning"), reason_and_advice(wait)));
     }
     print_task_warnings(id, status);
@@ -88,13 +88,15 @@ fn reason_lines(id: &str, waits: &[WaitInfo], failure: Option<&FailureInfo>, tol
         format!("{id} waiting: {}{rest}", without_told(reason, &told_or_below))
     };
     // The result says why the release has stopped. Its other tasks are no cause.
-    let is_stop_told = waits.iter().any(|wait| wait.cause == "failure" && told.contains(&wait.reason));
+    let is_stop_told =
+        waits.iter().any(|wait| wait.cause() == WaitKind::Failure && told.contains(&wait.reason));
     // That a failed task is being ended is no cause, unless an agent says what keeps it from that.
-    let is_cause =
-        |wait: &&WaitInfo| failure.is_none() || wait.cause != "end" || wait.obstacle_to_end().is_some();
+    let is_cause = |wait: &&WaitInfo| {
+        failure.is_none() || wait.cause() != WaitKind::End || wait.obstacle_to_end().is_some()
+    };
     let causes: Vec<&WaitInfo> = waits.iter().filter(|_| !is_stop_told).filter(is_cause).collect();
     // What is wrong with tasks of an older definition may be corrected, and the deployment replaces them.
-    let is_current = |wait: &&WaitInfo| wait.cause != "oldTask";
+    let is_current = |wait: &&WaitInfo| wait.cause() != WaitKind::OldTask;
     let has_current = failure.is_some() || causes.iter().any(is_current);
     let causes = causes.into_iter().filter(|wait| !has_current || is_current(wait));
     let mut lines: Vec<String> = causes.map(wait_line).collect();

@@ -75,7 +75,7 @@ pub fn of_secret(state: &State, name: &str) -> Option<String> {
     };
     let users = listed(&workloads(state).filter(uses).map(|user| user.name()).collect())?;
     Some(format!(
-        "the secret {name} is still used by {users}: running tasks keep it, but new ones cannot start until `clusterctl secret \
+        "the secret {name} is still used by {users}: running tasks keep it, but new ones cannot start until `clusterctl secrets \
          put {name}` restores it"
     ))
 }
@@ -90,7 +90,7 @@ pub fn of_certificate_secret(state: &State, name: &str) -> Option<String> {
     let hosts = listed(&needs.filter(uses).map(|need| need.host).collect())?;
     Some(format!(
         "the secret {name} had the certificate of {hosts}: browsers will not trust its replacement from the local CA until \
-         `clusterctl secret put {name}` restores it"
+         `clusterctl secrets put {name}` restores it"
     ))
 }
 
@@ -102,7 +102,7 @@ pub fn of_password_secret(state: &State, name: &str) -> Option<String> {
     });
     let apps = listed(&users.map(|(app, _)| app.to_string()).collect())?;
     Some(format!(
-        "the secret {name} had the passwords of {apps}: nobody gets in until `clusterctl secret put {name}` restores it"
+        "the secret {name} had the passwords of {apps}: nobody gets in until `clusterctl secrets put {name}` restores it"
     ))
 }
 

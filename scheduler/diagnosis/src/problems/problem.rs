@@ -264,11 +264,11 @@ impl Problem {
             (_, ProblemKind::Master) => "clusterctl masters".to_owned(),
             (_, ProblemKind::App | ProblemKind::Deployment) => format!("clusterctl status {name}"),
             (_, ProblemKind::Volume) => "clusterctl volumes".to_owned(),
-            (_, ProblemKind::Channel) => "clusterctl notify list".to_owned(),
+            (_, ProblemKind::Channel) => "clusterctl alerts list".to_owned(),
             (_, ProblemKind::Backup) => "clusterctl backups".to_owned(),
             (_, ProblemKind::Job) => format!("clusterctl runs {name}"),
-            (ProblemCause::NoTokens, _) => "clusterctl token list".to_owned(),
-            (_, ProblemKind::Access) => "clusterctl policy show /".to_owned(),
+            (ProblemCause::NoTokens, _) => "clusterctl tokens list".to_owned(),
+            (_, ProblemKind::Access) => "clusterctl policies show /".to_owned(),
         };
         Self {
             severity,

@@ -22,12 +22,12 @@ pub enum Advice {
     DeployAgain,
     #[error("{0}")]
     Cancel(CancelAdvice),
-    #[error("{cancel}, `clusterctl deployments --retry {}` tries again", .cancel.id)]
+    #[error("{cancel}, `clusterctl deployments retry {}` tries again", .cancel.id)]
     CancelOrRetry { cancel: CancelAdvice },
     #[error("`clusterctl promote {0}` replaces the old tasks, {1}")]
     Promote(AppId, CancelAdvice),
     #[error(
-        "remove what blocks the rollback, and the app rolls back automatically; `clusterctl deployments --retry {0}` tries \
+        "remove what blocks the rollback, and the app rolls back automatically; `clusterctl deployments retry {0}` tries \
          the new definition again"
     )]
     AllowRevert(DeploymentId),
@@ -35,9 +35,9 @@ pub enum Advice {
     RollBack(AppId, Timestamp),
     #[error("`clusterctl remove {0}` removes the app")]
     RemoveApp(AppId),
-    #[error("`clusterctl deployments --cancel {0} --force` cancels the deployment and keeps its apps")]
+    #[error("`clusterctl deployments cancel {0} --force` cancels the deployment and keeps its apps")]
     EndDeployment(DeploymentId),
-    #[error("`clusterctl deployments --cancel {0}` rolls the change back")]
+    #[error("`clusterctl deployments cancel {0}` rolls the change back")]
     TakeBack(DeploymentId),
 
     #[error("request fewer resources, or add a larger agent")]
@@ -65,7 +65,7 @@ pub enum Advice {
     RaisePriority,
     /// `fits_alone`: it would be within the maximum if the group ran nothing else.
     #[error(
-        "{}, or have an administrator raise the quota: `clusterctl quota set {group}{}`",
+        "{}, or have an administrator raise the quota: `clusterctl quotas set {group}{}`",
         if *.fits_alone { "let other tasks of the group finish, stop some" } else { "ask for less" },
         maximum_flags(.kinds)
     )]
@@ -211,7 +211,7 @@ impl Advice {
 
 /// How a deployment is cancelled, and what happens then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`clusterctl deployments --cancel {id}` rolls back{}", only_if(*.removes_apps, " and removes the apps that were new"))]
+#[error("`clusterctl deployments cancel {id}` rolls back{}", only_if(*.removes_apps, " and removes the apps that were new"))]
 pub struct CancelAdvice {
     pub id: DeploymentId,
     pub removes_apps: bool,

@@ -28,7 +28,7 @@ pub enum ProblemReason {
     FollowerDiskSlow { disk: String },
     #[error(
         "it has no keys of the cluster yet: while it leads, new tasks get no secrets, and no machine can join. Restart it with \
-         --tls prefer and a token of `clusterctl token create master`"
+         --tls prefer and a token of `clusterctl tokens create master`"
     )]
     MasterWithoutKeys,
     #[error(
@@ -46,7 +46,7 @@ pub enum ProblemReason {
          master"
     )]
     TwoMasters,
-    #[error("the last delivery has failed: {failure}; `clusterctl notify test {name}` tries it now")]
+    #[error("the last delivery has failed: {failure}; `clusterctl alerts test {name}` tries it now")]
     ChannelFails { name: String, failure: String },
     #[error(
         "the cluster's time is {0} ahead of the masters' clocks, so schedules run at the wrong time and certificates may not be \
@@ -150,7 +150,7 @@ pub enum ProblemReason {
     Unstable { serving: usize, wanted: u32, host: String, failure: String },
     #[error("a task keeps running out of memory, and {0} of its processes were killed; to do: {1}")]
     MemoryKills(u32, Advice),
-    #[error("its secret {0} does not exist, so no new task can start; to do: `clusterctl secret put {0}`")]
+    #[error("its secret {0} does not exist, so no new task can start; to do: `clusterctl secrets put {0}`")]
     MissingSecret(String),
 
     #[error("{0}")]
@@ -170,7 +170,7 @@ pub enum ProblemReason {
     RunTooLarge(RunId, CapacityShortfall),
 
     #[error(
-        "any client that reaches it may change everything, since requests need no access token; `clusterctl token require` \
+        "any client that reaches it may change everything, since requests need no access token; `clusterctl tokens require` \
          changes that"
     )]
     NoTokens,
@@ -180,7 +180,7 @@ pub enum ProblemReason {
     )]
     OptionalTls,
     #[error(
-        "apps in groups without a policy may use root, privileged containers and all files of the machines; `clusterctl policy \
+        "apps in groups without a policy may use root, privileged containers and all files of the machines; `clusterctl policies \
          set / --strict` changes that"
     )]
     NoPolicy,
@@ -415,7 +415,7 @@ pub enum SkipReason {
     #[error(
         "{} missed because the cluster had no leader within `startingDeadlineSeconds`{}",
         starts_text(*.starts),
-        .job.as_ref().map_or_else(String::new, |job| format!("; to do: `clusterctl jobs --start {job}` runs it now"))
+        .job.as_ref().map_or_else(String::new, |job| format!("; to do: `clusterctl jobs start {job}` runs it now"))
     )]
     NoLeader { starts: u64, job: Option<JobId> },
 }

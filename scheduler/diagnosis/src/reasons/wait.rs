@@ -418,7 +418,7 @@ pub enum RunWait {
     )]
     DataLost { reason: Arc<PlacementReason>, host: String, wipe: SuggestedCommand },
     #[error(
-        "the limits of the group {0} do not allow another run. An administrator raises them with `clusterctl policy set \
+        "the limits of the group {0} do not allow another run. An administrator raises them with `clusterctl policies set \
          {0}`"
     )]
     OverLimit(GroupId),

@@ -89,6 +89,6 @@ mod tests {
         let warning = |state: &State| missing_secret(state, &state.apps[&app_id("/web")]);
         assert_eq!(warning(&state), None);
         state.access.secrets.remove("old");
-        assert!(warning(&state).is_some_and(|reason| reason.to_string().contains("secret put old")));
+        assert!(warning(&state).is_some_and(|reason| reason.to_string().contains("secrets put old")));
     }
 }

@@ -78,7 +78,7 @@ pub fn admission_error(
         FenceCheck::LogRolledBack => refused(format!(
             "the agent has obeyed a leader of term {} at log index {}, this leader is of term {} and only at index \
              {}: the log was set back, for example by an old copy of a data directory. To go back to an earlier \
-             state, restore a backup with `clusterctl restore FILE --name NAME --data-dir DIR`",
+             state, restore a backup with `clusterctl masters restore FILE --name NAME --data-dir DIR`",
             obeyed.term, obeyed.index, leader.term, leader.index
         )),
         FenceCheck::StaleEpoch => refused(format!(
@@ -95,7 +95,7 @@ pub fn admission_error(
 /// Says how agents that have obeyed such a leader are made to obey this one.
 fn later_epoch_advice(obeyed: Fence) -> String {
     format!(
-        "To go on with this master, stop all masters and begin a later epoch with it: clusterctl recover --name NAME \
+        "To go on with this master, stop all masters and begin a later epoch with it: clusterctl masters recover --name NAME \
          --data-dir DIR --epoch {}",
         obeyed.epoch() + 1
     )
@@ -323,7 +323,7 @@ mod tests {
             ((EPOCH + 2, 101), Some("set back")),
             ((EPOCH + 4, 1), Some("")),
             ((EPOCH + 4, 101), Some("")),
-            ((2 * EPOCH, 0), Some("clusterctl recover --name NAME --data-dir DIR --epoch 3")),
+            ((2 * EPOCH, 0), Some("clusterctl masters recover --name NAME --data-dir DIR --epoch 3")),
             ((2 * EPOCH + 9, 500), Some("epoch 2")),
         ];
         for ((term, index), expected) in table {

@@ -121,7 +121,7 @@ pub enum CreateError {
     Keys(#[from] KeysError),
     /// Another master has the keys of the cluster, and this one does not have them yet.
     #[error(
-        "This master has no keys yet: restart it with --token and a token of `clusterctl token create master`"
+        "This master has no keys yet: restart it with --token and a token of `clusterctl tokens create master`"
     )]
     NoKeys,
 }

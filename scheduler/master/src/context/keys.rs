@@ -60,7 +60,7 @@ pub enum KeysError {
     NoKeys(PathBuf),
     /// The master has neither keys nor a token.
     #[error(
-        "this master has no keys for TLS: give it a token of `clusterctl token create master` with --token, or, if its \
+        "this master has no keys for TLS: give it a token of `clusterctl tokens create master` with --token, or, if its \
          cluster has no CA yet, start it with --tls prefer and run `clusterctl ca init`"
     )]
     NoToken,

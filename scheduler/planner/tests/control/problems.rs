@@ -59,10 +59,10 @@ fn the_command_of_a_problem_changes_nothing() {
     cluster.deploy(vec![web(json!({"cmd": "exit 1"}))]);
     cluster.run(MINUTE);
     let commands: Vec<String> = found(&cluster, true).into_iter().map(|problem| problem.command).collect();
-    for command in ["clusterctl status /web", "clusterctl token list", "clusterctl policy show /"] {
+    for command in ["clusterctl status /web", "clusterctl tokens list", "clusterctl policies show /"] {
         assert!(commands.iter().any(|found| found == command), "{command} in {commands:?}");
     }
-    assert!(commands.iter().all(|command| !command.contains("--cancel")), "{commands:?}");
+    assert!(commands.iter().all(|command| !command.contains("deployments cancel")), "{commands:?}");
 }
 
 #[test]

@@ -314,7 +314,7 @@ fn of_several_new_apps_the_advice_keeps_all() {
     cluster.run(1_000);
     let id = cluster.state.deployments.keys().next().expect("it waits for room");
     let expected =
-        format!("; `clusterctl deployments --cancel {id} --force` cancels the deployment and keeps its apps");
+        format!("; `clusterctl deployments cancel {id} --force` cancels the deployment and keeps its apps");
     assert!(advice(&cluster).expect("advice").ends_with(&expected));
 }
 
@@ -450,7 +450,7 @@ fn an_old_task_with_the_address_of_the_new_one_is_named_with_the_ways_out() {
         assert!(wait.reason.to_string().contains(part), "{wait:?}");
     }
     assert!(
-        !wait.advice.as_ref().expect("advice").to_string().contains("--retry"),
+        !wait.advice.as_ref().expect("advice").to_string().contains("deployments retry"),
         "the next task would fail as well"
     );
 
@@ -861,8 +861,8 @@ fn a_stopped_release_names_the_decision_that_it_waits_for() {
     let advice = advice(&cluster).expect("advice");
     assert!(
         advice.starts_with("deploy a corrected definition; ")
-            && advice.contains(&format!("--cancel {id}"))
-            && advice.contains(&format!("--retry {id}")),
+            && advice.contains(&format!("deployments cancel {id}"))
+            && advice.contains(&format!("deployments retry {id}")),
         "{advice}"
     );
 }

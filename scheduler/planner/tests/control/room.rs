@@ -210,7 +210,7 @@ fn an_upgrade_whose_old_tasks_keep_the_room_says_so_everywhere_with_the_way_out(
         let expected = format!(
             "; the app's own old tasks hold the capacity, and stay until new ones are healthy; to do: request fewer resources, or \
              deploy the app with `\"upgradeStrategy\": {{\"minimumHealthCapacity\": 0.5, \"maximumOverCapacity\": 0}}`, which \
-             stops an old task first; `clusterctl deployments --cancel {deployment}` rolls the change back"
+             stops an old task first; `clusterctl deployments cancel {deployment}` rolls the change back"
         );
         let (state, reports, now) = (&cluster.state, cluster.memory.queue_reports(), cluster.now);
         let entry = state.app(&id).unwrap();

@@ -117,7 +117,7 @@ fn exists(state: &State, path: &str) -> bool {
 fn channel_or_404(api: &ApiContext, name: &str) -> ApiResult<Arc<Channel>> {
     let channel = api.cluster.state().alerting.channels.get(name).cloned();
     channel.ok_or_else(|| {
-        ApiError::not_found(format!("There is no channel '{name}'; `clusterctl notify list` shows them"))
+        ApiError::not_found(format!("There is no channel '{name}'; `clusterctl alerts list` shows them"))
     })
 }
 
@@ -169,7 +169,7 @@ pub(crate) async fn unsilence(api: &ApiContext, query: &QueryParams) -> ApiResul
     let state = api.cluster.state();
     let subject = find_subject(&state, query, |name| state.alerting.silences.contains_key(name));
     let subject = subject.ok_or_else(|| {
-        ApiError::not_found("There is no such silence; `clusterctl notify list` shows them")
+        ApiError::not_found("There is no such silence; `clusterctl alerts list` shows them")
     })?;
     execute(api, AlertCommand::Silence { subject, seconds: 0 }).await
 }

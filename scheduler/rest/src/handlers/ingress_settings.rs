@@ -50,7 +50,7 @@ fn changed(cluster: &MasterContext, change: IngressSettingsInfo) -> Result<Ingre
     }
     if let Some(job) = change.hook_job {
         let known = || state.jobs.get_key_value(job.as_str()).map(|(id, _)| id.clone());
-        let missing = || format!("There is no job '{job:.100}'; `clusterctl jobs --save FILE` saves one");
+        let missing = || format!("There is no job '{job:.100}'; `clusterctl jobs save FILE` saves one");
         settings.hook_job = (!job.is_empty()).then(|| known().ok_or_else(missing)).transpose()?;
     }
     let ingresses = cluster.ingresses.load();

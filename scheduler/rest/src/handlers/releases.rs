@@ -106,7 +106,7 @@ fn find_release<'s>(state: &'s State, group: &GroupId, name: Option<&str>) -> Ap
         let which =
             name.unwrap_or("that differs from what it runs, and has neither failed nor been rolled back");
         ApiError::not_found(format!(
-            "The group {group} has no release {which}: `clusterctl versions {group}` lists all"
+            "The group {group} has no release {which}: `clusterctl releases list {group}` lists all"
         ))
     })
 }

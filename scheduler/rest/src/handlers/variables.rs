@@ -33,7 +33,7 @@ fn stored(api: &ApiContext, name: &str) -> ApiResult<BTreeMap<String, String>> {
     let text = secret_values::cluster_key(api)?.open(&secret_purpose(name), &secret.sealed);
     text.and_then(|text| serde_json::from_slice(&text).ok()).ok_or_else(|| {
         ApiError::conflict(format!(
-            "The variables cannot be read, as after a restore without the cluster's key: run `clusterctl secret remove {name}`, and \
+            "The variables cannot be read, as after a restore without the cluster's key: run `clusterctl secrets remove {name}`, and \
              set them again"
         ))
     })

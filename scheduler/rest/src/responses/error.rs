@@ -591,6 +591,6 @@ fn too_many_deployments(max: usize) -> String {
     format!(
         "Max number ({max}) of running deployments is achieved. Wait for existing deployments to complete or \
          cancel oneusing force=true parameter. Only new apps are refused. `clusterctl deployments` lists the \
-         deployments, and `clusterctl deployments --cancel ID` (DELETE /v2/deployments/ID) cancels one."
+         deployments, and `clusterctl deployments cancel ID` (DELETE /v2/deployments/ID) cancels one."
     )
 }

@@ -210,7 +210,7 @@ async fn too_many_deployments_are_403() {
         "{message}"
     );
     assert!(message.contains("cancel oneusing force=true"), "{message}");
-    assert!(message.contains("`clusterctl deployments --cancel ID`"), "{message}");
+    assert!(message.contains("`clusterctl deployments cancel ID`"), "{message}");
     // Apps that exist can be changed, with the usual locks.
     let changed = json!({"cmd": "false"});
     let dismissed = master.get("/metrics").await.text;

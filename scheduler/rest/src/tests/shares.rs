@@ -147,7 +147,7 @@ async fn work_over_a_maximum_has_no_position_and_is_told_which_amount_to_raise()
     deploy(&master, "/shop/big", 5, 0).await;
     schedule(&master).await;
 
-    let raise = "or have an administrator raise the quota: `clusterctl quota set /shop --max-cpus N`";
+    let raise = "or have an administrator raise the quota: `clusterctl quotas set /shop --max-cpus N`";
     let wait = get_in_shop(&master, "/v1/status/shop/big").await["waits"][0].clone();
     assert!(wait["advice"].as_str().unwrap().starts_with(&format!("ask for less, {raise}")), "{wait}");
     assert_eq!((&wait["cause"], wait["standing"].get("position")), (&json!("placement"), None));

@@ -176,7 +176,7 @@ fn route_infos(
 fn closed_rule(state: &State, RouteStatus { app, route, .. }: &RouteStatus) -> Option<String> {
     let reason = match route.options.rules.as_ref()?.secret() {
         Some(name) if state.secret_for(app.as_str(), name).is_none() => {
-            format!("its passwords are missing. `clusterctl secret put {name}` stores them")
+            format!("its passwords are missing. `clusterctl secrets put {name}` stores them")
         }
         _ if state.auth_backends(app, route)?.is_empty() => {
             "no ready task of its top-level group has the name and the port of its authentication service"

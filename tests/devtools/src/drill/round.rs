@@ -155,7 +155,11 @@ impl<'a> Site<'a> {
         if !is_serving && (is_fatal || then.is_empty()) {
             return Ok(false);
         }
-        if operator.tried.iter().any(|command| command.contains("rollback") || command.contains("--cancel")) {
+        if operator
+            .tried
+            .iter()
+            .any(|command| command.contains("rollback") || command.contains(" deployments "))
+        {
             self.team.allow_rollback();
         }
         let mut is_release_live = true;

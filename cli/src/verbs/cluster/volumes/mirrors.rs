@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
-use api::{MirrorInfo, VolumeInfo, VolumeList};
+use api::{MirrorInfo, VolumeInfo, VolumeList, VolumeState};
 use client::{MasterClient, Method};
 use indicatif::HumanBytes;
 use serde_json::Value;
@@ -107,7 +107,12 @@ async fn await_snapshot(
         let Some(mirror) = now.mirror.as_ref().filter(|_| !detach && now.has_data != Some(false)) else {
             return Ok(answer);
         };
-        ensure!(now.state != "lost", "{} is mirrored once {} is back", name_of(volume), now.host);
+        ensure!(
+            now.state() != VolumeState::Lost,
+            "{} is mirrored once {} is back",
+            name_of(volume),
+            now.host
+        );
         ensure!(
             mirror.failure.is_none(),
             "{}: {}. The leader keeps trying",

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context;
-use api::TaskList;
+use api::{TaskList, TaskPhase};
 use base::ids::TreeId;
 use blobs::edits::Fingerprint;
 use blobs::{ScanMode, TreeEntryKind};
@@ -58,7 +58,7 @@ pub async fn unsaved(
             let next = app.files.iter().filter(|files| files.target == target).filter_map(|files| files.tree);
             let uploads: Vec<TreeId> = next.chain(serde_json::from_value(copy["tree"].clone())).collect();
             let TaskList { tasks } = master.get(&format!("/v2/apps{}/tasks", app.id)).await?;
-            for task in tasks.into_iter().filter(|task| task.state == "TASK_RUNNING") {
+            for task in tasks.into_iter().filter(|task| task.state() == TaskPhase::Running) {
                 let url = LogTask::new(task.id.clone(), None).files_path(target);
                 let advice = format!("`clusterctl cp {}:{from} {to}` fetches it, and {then}", task.id);
                 let is_saved =
@@ -91,7 +91,10 @@ pub async fn refuse_changed_files(
         };
         let tasks = before["tasks"].as_array().into_iter().flatten();
         for task in tasks
-            .filter(|task| task["state"] == "TASK_RUNNING" && task["agentSilentSeconds"].is_null())
+            .filter(|task| {
+                task["state"].as_str().map(TaskPhase::of) == Some(TaskPhase::Running)
+                    && task["agentSilentSeconds"].is_null()
+            })
             .map(id_of)
         {
             let url = LogTask::new(task.to_owned(), None).files_path(target);
