@@ -19,6 +19,7 @@ mod daemon;
 mod host;
 mod output;
 mod provision;
+mod shared;
 mod verbs;
 
 use std::process::ExitCode;
@@ -118,7 +119,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
             print!("{}", completion::script(shell));
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Slurm(verb) => verbs::slurm::run(&cli.client, verb).inspect_err(exit_if_usage),
+        Verb::Slurm(verb) => verbs::jobs::slurm::run(&cli.client, verb).inspect_err(exit_if_usage),
         Verb::Complete { words } => Ok(completion::complete(words)),
         Verb::Reference => {
             print!("{}", reference::page(Cli::command()));

@@ -248,6 +248,31 @@ fn the_top_level_modules_of_a_crate_form_no_cycle() {
 }
 
 #[test]
+fn no_folder_of_verbs_imports_another() {
+    let path = Regex::new(r"\b(crate::verbs::|(?:super::)+)([a-z_]+|[{*])").expect("a valid pattern");
+    let imports = |file: &str, text: &str| {
+        let depth = file.trim_end_matches("/mod.rs").split('/').count();
+        let leaves = |found: &regex::Captures<'_>| {
+            found[1].starts_with("crate") || found[1].matches("super").count() == depth
+        };
+        let others =
+            path.captures_iter(text.split("#[cfg(test)]\nmod tests {").next().unwrap()).filter(leaves);
+        Vec::from_iter(
+            others
+                .filter(|found| file.split('/').next() != Some(&found[2]))
+                .map(|found| format!("{file}: {}", &found[0])),
+        )
+    };
+    assert_eq!(imports("a/b.rs", "super::c super::super::d crate::verbs::a crate::verbs::e").len(), 2);
+    let sources = sources();
+    let verbs = sources.iter().filter_map(|(file, text)| Some((file.strip_prefix("cli/src/verbs/")?, text)));
+    none(
+        &Vec::from_iter(verbs.flat_map(|(file, text)| imports(file, text))),
+        "what folders of verbs share is in cli/src/shared",
+    );
+}
+
+#[test]
 fn pure_crates_do_not_depend_on_tokio() {
     let pure = ["spec", "routes", "state", "planner", "diagnosis", "views", "ui"];
     let pure = pure.map(|name| format!("gantry-{name}"));

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::completion::NamedThing;
 use crate::args::ClientArgs;
 use crate::host::shell::quote;
-use crate::verbs::ids::{short_deployment, short_task, url_segment};
+use crate::shared::ids::{short_deployment, short_task, url_segment};
 
 /// Maximum time for the answers of the masters. With the start of this program, a completion takes less than a second.
 const ANSWERS_MAX: Duration = Duration::from_millis(800);

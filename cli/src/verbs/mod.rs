@@ -1,7 +1,4 @@
 //! The verbs that talk to a master, one file for each verb or family of verbs.
-//!
-//! `listing` shows a result once or again and again, `ids` finds what short ids stand for, and `wait` follows the deployment that
-//! a verb has started.
 
 // Output goes through `crate::output::terminal`, which escapes control characters in texts of the cluster.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -11,17 +8,9 @@ mod apps;
 mod changes;
 mod cluster;
 mod compose;
-mod containers;
-pub mod ids;
-mod jobs;
-mod listing;
-mod logs;
-mod pages;
+pub mod jobs;
 mod routes;
-pub mod slurm;
 mod tasks;
-mod uploads;
-mod wait;
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -32,10 +21,9 @@ use client::MasterClient;
 use self::access::{login, tokens};
 use self::apps::{deployments, status};
 use self::changes::{apply, deploy};
-use self::cluster::{agents, backup, ca, events, masters, network, quotas, volumes};
-use self::listing::{read_known, show};
-use self::tasks::{exec, top};
-use self::uploads::images;
+use self::cluster::{agents, backup, ca, events, log_shipping, masters, network, quotas, volumes};
+use self::routes::pages;
+use self::tasks::top;
 use crate::args::notify::NotifyVerb;
 use crate::args::nouns::{RemoveArgs, TasksArgs};
 use crate::args::remote::{ContextVerb, RemoteVerb};
@@ -47,6 +35,8 @@ use crate::args::{
 use crate::connection;
 use crate::host::ended_by_signal::StopSignals;
 use crate::output::terminal;
+use crate::shared::listing::{read_known, show};
+use crate::shared::{copy, exec, logs};
 
 /// Maximum time to wait for threads when a verb has ended: the search for the address of a name can take much longer.
 const THREADS_END_MAX: Duration = Duration::from_secs(2);
@@ -260,12 +250,12 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
             show(output, false, async || jobs::accounting::usage(master, output, &args).await).await?
         }
         Verb::Stop { run } => jobs::stop(master, output, &run).await?,
-        Verb::LogShipping { verb } => logs::shipping::run(master, output, verb).await?,
+        Verb::LogShipping { verb } => log_shipping::run(master, output, verb).await?,
         Verb::Logs(args) => logs::print(master, output, args, None).await?,
         Verb::Exec(args) => return exec::run(master, args).await,
         Verb::Attach(args) => return jobs::results::attach(master, output, &args.run).await,
         Verb::Collect(args) => return jobs::results::collect(master, &args).await,
-        Verb::Cp(args) => return tasks::copy::run(master, args).await,
+        Verb::Cp(args) => return copy::run(master, args).await,
         Verb::Events { types } => events::run(master, output, &types).await?,
         Verb::Masters { verb: Some(verb), .. } => masters::run(master, output, verb).await?,
         Verb::Masters { verb: None, list } => {
@@ -275,9 +265,12 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Volumes { verb: None, list } => {
             show(output, list.watch, async || volumes::list(master, output).await).await?;
         }
-        Verb::Images { verb: Some(verb), .. } => images::run(master, output, verb).await?,
+        Verb::Images { verb: Some(verb), .. } => {
+            crate::verbs::cluster::images::run(master, output, verb).await?
+        }
         Verb::Images { verb: None, list } => {
-            show(output, list.watch, async || images::list(master, output).await).await?;
+            show(output, list.watch, async || crate::verbs::cluster::images::list(master, output).await)
+                .await?;
         }
         Verb::Backups { verb } => cluster::backups::run(master, output, verb).await?,
         Verb::Backup(args) => backup::run(master, output, args).await?,
@@ -333,9 +326,6 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
     }
     Ok(ExitCode::SUCCESS)
 }
-
-#[cfg(test)]
-mod testing;
 
 #[cfg(test)]
 mod tests {

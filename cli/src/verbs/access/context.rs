@@ -11,7 +11,7 @@ use crate::connection::{master_client, saved_tokens};
 use crate::contexts::{self, Context, Endpoint, LOCAL, Saved};
 use crate::output::table::{print_done, print_json, table};
 use crate::output::terminal;
-use crate::verbs::listing::parse;
+use crate::shared::listing::parse;
 
 /// Runs a verb below `context`.
 pub async fn run(args: &ClientArgs, verb: ContextVerb) -> anyhow::Result<()> {

@@ -13,11 +13,12 @@ use api::{AuditPage, AuditRecord, SecretInfo};
 use client::{MasterClient, Method};
 use serde_json::{Map, Value, json};
 
-use super::ids::url_segment;
-use super::listing::{parse, take_field};
 use crate::args::{AuditArgs, Output, PolicyArgs, PolicyVerb, RED, SecretVerb, YELLOW};
 use crate::output::table::{age, paint, print_done, print_json, table, text};
 use crate::output::terminal;
+use crate::shared::cluster::policy_path;
+use crate::shared::ids::url_segment;
+use crate::shared::listing::{parse, take_field};
 
 /// The fields of a policy and the options that set them.
 const SETTINGS: [(&str, &str); 20] = [
@@ -80,10 +81,6 @@ fn warnings(args: &PolicyArgs) -> impl Iterator<Item = String> {
         format!("apps in {group} that name no `disk` run on, but must name it to be changed or restarted.")
     });
     root.into_iter().chain(disk)
-}
-
-pub fn policy_path(group: &str) -> String {
-    format!("/v1/policies/{}", url_segment(group.trim_matches('/')))
 }
 
 async fn set_policy(master: &MasterClient, args: &PolicyArgs) -> anyhow::Result<()> {
@@ -261,7 +258,7 @@ mod tests {
 
     use super::*;
     use crate::args::{Cli, Verb};
-    use crate::verbs::testing::typed;
+    use crate::shared::testing::typed;
 
     fn change(options: &str) -> Value {
         let line = format!("clusterctl policies set /shop {options}");

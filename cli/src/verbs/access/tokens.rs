@@ -9,8 +9,9 @@ use serde_json::{Value, json as value};
 use crate::args::{CreateTokenArgs, Output, TokenRole, TokenVerb};
 use crate::output::table::{print_done, print_json, table, text};
 use crate::output::terminal;
-use crate::verbs::ids::url_segment;
-use crate::verbs::listing::parse;
+use crate::shared::cluster;
+use crate::shared::ids::url_segment;
+use crate::shared::listing::parse;
 
 /// Runs a verb below `token`.
 pub async fn run(master: &MasterClient, output: Output, verb: TokenVerb) -> anyhow::Result<()> {
@@ -62,7 +63,7 @@ pub(super) async fn request(master: &MasterClient, args: &CreateTokenArgs) -> an
     let CreateTokenArgs { role, name, group, unix_user, reusable, ttl } = args;
     if unix_user.is_some() {
         ensure!(!role.is_for_machines(), "tokens of machines have no --unix-user");
-        crate::verbs::changes::deploy::require_0_5(master, "--unix-user").await?;
+        cluster::require_0_5(master, "--unix-user").await?;
     }
     ensure!(
         !reusable || *role == TokenRole::Master,

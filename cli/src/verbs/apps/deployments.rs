@@ -2,30 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use api::{
-    AppOutline, DeploymentInfo, DeploymentResult, QueueItem, QueueList, QueuedRun, WaitInfo, WaitKind,
-};
+use api::{DeploymentInfo, DeploymentResult, QueuedRun, WaitInfo, WaitKind};
 use base::time::Timestamp;
-use client::{ClientError, MasterClient, Method, app_path};
+use client::{MasterClient, Method, app_path};
 
 use crate::args::{DeploymentsArgs, Output, QueueArgs, YELLOW};
 use crate::output::standing::standing_line;
 use crate::output::table::{age, paint, print_json, table, time_until};
 use crate::output::terminal;
-use crate::verbs::ids::{find_deployment, short_deployment};
-use crate::verbs::jobs::waiting::waiting_runs;
-use crate::verbs::listing::{Listing, parse, show, take_field};
+use crate::shared::deployments::{QUEUE_PATH, QueuedApp, created_apps, queue_items, running_deployments};
+use crate::shared::ids::{find_deployment, short_deployment};
+use crate::shared::jobs::waiting_runs;
+use crate::shared::listing::{Listing, parse, show, take_field};
 
 /// Number of apps that are named of a deployment.
 const APPS_NAMED_MAX: usize = 3;
-
-/// An app whose tasks wait to be started.
-pub type QueuedApp = QueueItem<AppOutline>;
-
-/// Returns the deployments that run or wait.
-pub async fn running_deployments(master: &MasterClient) -> Result<Vec<DeploymentInfo>, ClientError> {
-    master.get("/v2/deployments").await
-}
 
 /// Cancels a deployment. With `force` it stops without restoring earlier definitions.
 async fn cancel(master: &MasterClient, output: Output, id: &str, force: bool) -> anyhow::Result<()> {
@@ -53,21 +44,6 @@ async fn cancel(master: &MasterClient, output: Output, id: &str, force: bool) ->
         }
     }
     Ok(())
-}
-
-/// Returns the apps that a deployment has created, and that its revert removes.
-pub fn created_apps(deployment: &DeploymentInfo) -> Vec<String> {
-    let actions = deployment.steps.iter().flat_map(|step| &step.actions);
-    actions.filter(|action| action.action == "StartApplication").map(|action| action.app.clone()).collect()
-}
-
-/// Says which apps are removed when a deployment is cancelled that has created these.
-pub fn removed_by_cancel(created: &[String]) -> String {
-    match created {
-        [] => String::new(),
-        [new] => format!(", which removes the new app {new}"),
-        several => format!(", which removes the {} new apps", several.len()),
-    }
 }
 
 /// Continues a deployment that a failure has stopped.
@@ -147,19 +123,6 @@ pub fn wait_line(wait: &WaitInfo, now: Timestamp) -> String {
     }
 }
 
-/// Returns the failure for which a deployment has stopped until a person decides, as the deployment lists it among its waits.
-pub fn stopping_failure(deployment: &DeploymentInfo) -> Option<&WaitInfo> {
-    deployment.waits.iter().flatten().find(|wait| wait.cause() == WaitKind::Failure && wait.needs_person)
-}
-
-/// Path of the launch queue, including the agents that could not take a task and what they lacked.
-const QUEUE_PATH: &str = "/v2/queue?embed=lastUnusedOffers&embed=lastUnusedOffers.detail";
-
-/// Returns the items of the launch queue: apps whose tasks wait to be started.
-pub async fn queue_items(master: &MasterClient) -> anyhow::Result<Vec<QueuedApp>> {
-    Ok(master.get::<QueueList<AppOutline>>(QUEUE_PATH).await?.queue)
-}
-
 /// Lists what waits to be started, or ends the launch delay of an app.
 pub async fn queue(master: &MasterClient, output: Output, args: QueueArgs) -> anyhow::Result<()> {
     if let Some(app) = args.retry {
@@ -218,7 +181,7 @@ fn queue_lines(items: &[QueuedApp], runs: &BTreeMap<String, QueuedRun>, now: Tim
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verbs::testing::typed;
+    use crate::shared::testing::typed;
 
     #[test]
     fn the_queue_counts_tasks_that_wait_for_a_lost_agent() {

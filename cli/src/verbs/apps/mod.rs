@@ -9,31 +9,30 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use api::{
-    AppList, AppOutline, AppStatus, AppsBelow, DeploymentInfo, DeploymentResult, FailureInfo, ListedApp,
-    OneApp, VersionStatus, WaitInfo,
+    AppOutline, AppStatus, AppsBelow, DeploymentInfo, DeploymentResult, FailureInfo, ListedApp, OneApp,
+    VersionStatus, WaitInfo,
 };
 use base::time::Timestamp;
 use client::{ClientError, MasterClient, Method, StatusCode, app_path};
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use spec::app::HIDDEN_VALUE;
 use spec::explain::field_change::{rollback_changes, summary};
 use spec::explain::masking::mask_text;
-use spec::validation::violation::similar_path;
 
-use self::deployments::{QueuedApp, queue_items, running_deployments, stopping_failure};
-use self::status::app_status;
-use super::changes::locks::change;
-use super::containers;
-use super::ids::{is_short, url_segment};
-use super::listing::{Listing, parse, take_field};
-use super::wait::progress::{all_waits, has_health_checks, healthy_tasks};
-use super::wait::{AcceptedChange, is_decision, wait_for_all, wait_for_deployment};
 use crate::args::{GREEN, Output, WaitArgs, YELLOW};
-use crate::connection::has_status;
 use crate::output::table::{age, number, paint, print_json, table, text};
 use crate::output::terminal;
-use crate::verbs::changes::releases;
+use crate::shared::apps::{
+    IsGroup, app_status, below, exists, get_of_app, is_deploying, is_missing, require_app, require_wipe,
+    wipe_parameter, with_data, with_similar_app,
+};
+use crate::shared::deployments::{QueuedApp, queue_items, running_deployments, stopping_failure};
+use crate::shared::ids::url_segment;
+use crate::shared::listing::{Listing, parse, take_field};
+use crate::shared::locks::change;
+use crate::shared::wait::progress::{all_waits, has_health_checks, healthy_tasks};
+use crate::shared::wait::{AcceptedChange, is_decision, wait_for_all, wait_for_deployment};
+use crate::shared::{containers, plan, releases};
 
 /// Time for which the list of apps shows a failure if the app is not well.
 const FAILURE_SHOWN_MILLIS: u64 = 24 * 60 * 60 * 1000;
@@ -44,8 +43,6 @@ const PAST_FAILURE_SHOWN_MILLIS: u64 = 10 * 60 * 1000;
 const LISTED_WIDTH: usize = 16;
 /// Number of characters of a line that says what a rollback changes. It has room for two images with their digests.
 const LINE_WIDTH: usize = 200;
-/// Number of apps that are compared with an id that none has.
-const APPS_COMPARED_MAX: usize = 1000;
 
 /// Lists apps.
 pub async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {
@@ -73,11 +70,6 @@ async fn with_waits(master: &MasterClient, output: Output, apps: Value) -> anyho
 
 fn lacks_tasks(app: &ListedApp) -> bool {
     running_count(app) < app.definition.instances
-}
-
-/// Returns whether a deployment changes an app.
-pub fn is_deploying(app: &ListedApp) -> bool {
-    app.deployments.as_ref().is_some_and(|list| !list.is_empty())
 }
 
 /// Formats apps. What they wait for is in `deployments`, or in the `queue` of tasks that are to be started.
@@ -289,7 +281,7 @@ pub async fn rollback(
     if only_plans {
         let document = json!({"id": status.app, "version": version});
         let path = "/v1/plan?force=true&keepInstances=true".to_owned();
-        return crate::verbs::changes::plan::show(master, output, Method::POST, path, &document).await;
+        return plan::show(master, output, Method::POST, path, &document).await;
     }
     let current = definition(master, app, &status.version.to_string()).await;
     let mut path = format!("{}?force={}&keepInstances=true", app_path(app), args.force);
@@ -446,87 +438,6 @@ pub async fn remove_groups(
     wait_for_all(master, output, changes, args, 0).await
 }
 
-/// Refuses the id of the root group: its path is also the path of the list of apps.
-fn require_app(id: &str) -> anyhow::Result<()> {
-    ensure!(!id.trim_matches('/').is_empty(), "name an app, such as /shop/web: / is the group of all apps");
-    Ok(())
-}
-
-/// Returns the ids of those apps that have persistent volumes.
-fn with_data(apps: &[ListedApp]) -> Vec<String> {
-    let apps = apps.iter().map(|app| &app.definition);
-    apps.filter(|app| has_persistent(&app.container["volumes"])).map(|app| app.id.clone()).collect()
-}
-
-/// Whether one of these volumes is persistent.
-pub fn has_persistent(volumes: &Value) -> bool {
-    volumes.as_array().into_iter().flatten().any(|volume| volume["persistent"].is_object())
-}
-
-/// Returns the end of a query that has the data of removed apps and jobs deleted, and not set aside.
-pub fn wipe_parameter(wipe: bool) -> &'static str {
-    if wipe { "&wipe=true" } else { "" }
-}
-
-/// Refuses to remove apps or jobs with persistent volumes unless `wipe` is set: their data is deleted with them.
-pub fn require_wipe(with_data: &[String], wipe: bool) -> anyhow::Result<()> {
-    let app = match with_data {
-        // The id of a job has no slash.
-        [app] if app.starts_with('/') => app.as_str(),
-        _ => "APP",
-    };
-    ensure!(
-        wipe || with_data.is_empty(),
-        "the data in the persistent volumes of {} would be deleted, so nothing is changed. To delete it: add --wipe. To \
-         stop the tasks of an app and keep its data: clusterctl scale {app} 0",
-        with_data.join(", ")
-    );
-    Ok(())
-}
-
-/// Returns the path of the list of all apps in a group.
-pub fn below(group: &str) -> String {
-    format!("{}/*", app_path(group))
-}
-
-/// Asks for an app, or for what belongs to it. If there is no such app, the error says what else has the id.
-pub async fn get_of_app<T: DeserializeOwned>(
-    master: &MasterClient,
-    id: &str,
-    path: &str,
-) -> anyhow::Result<T> {
-    require_app(id)?;
-    let error = match master.get(path).await {
-        Err(error) if error.has_status(StatusCode::NOT_FOUND) => error,
-        answer => return Ok(answer?),
-    };
-    ensure!(
-        !exists(master, &format!("/v1/jobs/{id}")).await,
-        "{id} is a job: `clusterctl runs {id}` lists its runs, and `clusterctl logs {id}` prints the output of the \
-         last one"
-    );
-    if exists(master, &below(id)).await {
-        return Err(IsGroup(id.to_owned()).into());
-    }
-    Err(with_similar_app(master, id, error).await)
-}
-
-/// Adds to the error for an app that does not exist which one was probably meant.
-async fn with_similar_app(master: &MasterClient, id: &str, mut error: ClientError) -> anyhow::Error {
-    // It may be the id of a task, for which the caller looks.
-    if is_short(id) {
-        return error.into();
-    }
-    let listed: AppList<AppOutline> =
-        master.get(&format!("/v2/apps?limit={APPS_COMPARED_MAX}")).await.unwrap_or_default();
-    let id = format!("/{}", id.trim_matches('/'));
-    let meant = similar_path(&id, listed.apps.iter().map(|app| app.definition.id.as_str()));
-    if let (Some(meant), ClientError::Refused(missing)) = (meant, &mut error) {
-        missing.message = format!("App '{id}' does not exist; did you mean {meant}?");
-    }
-    error.into()
-}
-
 /// Returns the answer to a change of an app. If there is no such app, the error says what else has the id.
 async fn explain_missing(
     master: &MasterClient,
@@ -539,24 +450,10 @@ async fn explain_missing(
     answer
 }
 
-/// The error for the id of a group in the place of the id of an app.
-#[derive(Debug, thiserror::Error)]
-#[error("{0} is a group: `clusterctl status {0}` lists the apps in it; name one of them")]
-pub struct IsGroup(String);
-
-async fn exists(master: &MasterClient, path: &str) -> bool {
-    master.get_optional::<Value>(path).await.is_ok_and(|found| found.is_some())
-}
-
-/// Returns whether a master has answered that something does not exist.
-pub fn is_missing(error: &anyhow::Error) -> bool {
-    has_status(error, StatusCode::NOT_FOUND)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verbs::testing::{V1, V2, V3, typed};
+    use crate::shared::testing::{V1, V2, V3, typed};
 
     #[test]
     fn a_dead_machine_is_listed_before_a_release_that_stopped_earlier() {

@@ -13,22 +13,19 @@ use base::ids::TaskId;
 use base::limits::FAILURES_MAX;
 use base::time::Timestamp;
 use client::MasterClient;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::deployments::wait_line;
-use super::{IsGroup, get_of_app, is_missing, list_group, one_line, version_path};
+use super::{list_group, one_line, version_path};
 use crate::args::{GREEN, Output, RED, YELLOW};
 use crate::output::table::{age, number, paint, table};
-use crate::verbs::changes::releases;
-use crate::verbs::cluster::agents::mebibytes;
-use crate::verbs::containers;
-use crate::verbs::ids::{find_app_or_task, short_deployment, short_task};
-use crate::verbs::listing::{Listing, parse, take_field};
-use crate::verbs::logs;
-use crate::verbs::logs::log_tasks::{LogTask, split_task_id};
-use crate::verbs::routes::{maintenance_lines, route_lines};
-use crate::verbs::tasks::{ports, state};
+use crate::shared::apps::{IsGroup, app_status, is_missing};
+use crate::shared::cells::{self, mebibytes, ports, scheduled_state, state};
+use crate::shared::ids::{find_app_or_task, short_deployment, short_task};
+use crate::shared::listing::{Listing, parse, take_field};
+use crate::shared::logs::log_tasks::{LogTask, split_task_id};
+use crate::shared::routes::{maintenance_lines, route_lines};
+use crate::shared::{backups, containers, logs, releases};
 
 /// Number of log lines that are shown of the last task that has failed.
 const LOG_LINES: u32 = 5;
@@ -44,16 +41,6 @@ const VERSIONS_SHOWN: usize = 3;
 const RUNS_WIDTH: usize = 60;
 /// Number of characters that are shown of the reason of a failure that explains nothing now.
 const REASON_WIDTH: usize = 100;
-
-/// Returns the path of the status of an app.
-pub fn status_path(app: &str) -> String {
-    format!("/v1/status/{}", app.trim_matches('/'))
-}
-
-/// Returns the status of an app, as the masters give it.
-pub async fn app_status<T: DeserializeOwned>(master: &MasterClient, app: &str) -> anyhow::Result<T> {
-    get_of_app(master, app, &status_path(app)).await
-}
 
 /// Returns the status of the app of a task, with what is about the instance of the task.
 async fn task_status(master: &MasterClient, task: &TaskId) -> anyhow::Result<Value> {
@@ -150,7 +137,7 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
         String::new(),
     ];
     if let Some(backups) = &status.backups {
-        lines.insert(lines.len() - 1, crate::verbs::cluster::backups::summary_line(backups, now));
+        lines.insert(lines.len() - 1, backups::summary_line(backups, now));
     }
     if let Some(forecast) = &status.forecast {
         lines.insert(lines.len() - 1, format!("if a machine is lost, {forecast}"));
@@ -233,23 +220,6 @@ fn unknown_tasks(silent: Option<usize>) -> String {
 /// Returns a line that says how many more there are, if any, and which command shows them.
 fn left_out(count: usize, of: &str) -> Option<String> {
     (count > 0).then(|| format!("and {count} more {of}"))
-}
-
-/// Says how the runs of an app with a schedule stand.
-pub fn scheduled_state(runs: &api::ScheduledRunsInfo, now: Timestamp) -> String {
-    let age = crate::output::table::age;
-    let present = match (runs.due_since, runs.next_at) {
-        (Some(since), _) => format!("running for {}", age(since, now)),
-        (None, Some(next)) => format!("next run in {}", age(now, next)),
-        (None, None) => "not scheduled".to_owned(),
-    };
-    match runs.ended_at {
-        Some(end) if runs.failed => {
-            format!("{present}, {}", paint(RED, &format!("last run failed {} ago", age(end, now))))
-        }
-        Some(end) => format!("{present}, last run succeeded {} ago", age(end, now)),
-        None => present,
-    }
 }
 
 fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: Timestamp) -> Vec<String> {
@@ -370,8 +340,7 @@ fn task_lines(status: &AppStatus, now: Timestamp) -> Vec<String> {
         };
         rows.add_row([
             short_task(&task.id),
-            state(&task.state, task.outdated, task.agent_silent_seconds)
-                + crate::verbs::tasks::role(task.primary),
+            state(&task.state, task.outdated, task.agent_silent_seconds) + cells::role(task.primary),
             health,
             task.host.to_string(),
             ports(&task.ports),
@@ -548,7 +517,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::verbs::testing::{V1, V2, typed};
+    use crate::shared::testing::{V1, V2, typed};
 
     fn plain(lines: &[String]) -> String {
         anstream::adapter::strip_str(&lines.join("\n")).to_string()

@@ -5,7 +5,6 @@
 //! `--prune` removes no job. Masters of 0.5 take them one by one, so everything is checked together first.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -15,19 +14,20 @@ use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
 use spec::job::TEMPORARY_LABEL;
 
-use super::definition::SourcedDefinition;
 use super::deploy::{require_support, wait_and_print_urls};
 use super::folder::{FolderContent, mentions};
-use super::plan::{self, PlannedChange};
 use crate::args::{ApplyArgs, ChangeArgs, Output, RED};
 use crate::host::shell::quote;
 use crate::output::table::{paint, text};
 use crate::output::terminal;
-use crate::verbs::jobs;
-use crate::verbs::listing::{Listing, parse};
-use crate::verbs::uploads::files::LocalFiles;
-use crate::verbs::uploads::images::{LocalImages, name_all};
-use crate::verbs::wait::AcceptedChange;
+use crate::shared::definition::SourcedDefinition;
+use crate::shared::listing::{Listing, parse};
+use crate::shared::plan::{self, PlannedChange};
+use crate::shared::question::confirm;
+use crate::shared::releases;
+use crate::shared::uploads::files::LocalFiles;
+use crate::shared::uploads::images::{LocalImages, name_all};
+use crate::shared::wait::AcceptedChange;
 
 /// Number of apps and groups, or of jobs, without a file that are named.
 const LEFT_NAMED_MAX: usize = 10;
@@ -94,7 +94,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     // Before the plan, which shows the apps that get a new image.
     let with_jobs: Value = all.iter().map(|definition| definition.json.clone()).collect();
     let images = LocalImages::of(push, only_plan).upload(master, &with_jobs).await?;
-    let is_whole = super::releases::read(master, "/").await?.takes_releases;
+    let is_whole = releases::read(master, "/").await?.takes_releases;
     if !is_whole {
         name_all(master, &images).await?;
     }
@@ -119,7 +119,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
         Listing::of(output, plan, |plan| plan::lines(&plan))?.print()?;
         return Ok(ExitCode::SUCCESS);
     }
-    let release = super::releases::query(&args.change.release, Some(&folder));
+    let release = releases::query(&args.change.release, Some(&folder));
     let saved = Vec::from_iter(jobs.iter().map(|job| &job.json));
     let (path, documents) = match is_whole {
         true => (
@@ -148,7 +148,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     local_files.upload(master).await?;
     let answer = change.send().await?;
     for job in changed_jobs.into_iter().filter(|_| !is_whole) {
-        let saved = jobs::put_job(master, &job.json, true).await;
+        let saved = crate::shared::jobs::put_job(master, &job.json, true).await;
         let partly = || {
             format!("{}: this job and those after it are not saved; apply the folder again", job.beginning())
         };
@@ -240,22 +240,4 @@ fn print_left(message: &str, left: &[String]) {
 /// build something for example, and must not remove each other's apps.
 fn default_name(folder: &Path) -> String {
     format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), folder.display())
-}
-
-/// Asks a question if a person can answer it. Elsewhere the answer is yes.
-pub async fn confirm(question: &str) -> anyhow::Result<bool> {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Ok(true);
-    }
-    let context = crate::contexts::ACTIVE.get().map(|context| format!("context {}: ", context.name));
-    terminal::print_error(&format!("{}{question}", context.unwrap_or_default()));
-    let (sender, answer) = tokio::sync::oneshot::channel();
-    // A thread of its own: the runtime waits for its threads, also after Ctrl-C.
-    std::thread::spawn(move || {
-        let mut line = String::new();
-        let read = io::stdin().read_line(&mut line);
-        let _interrupted = sender.send(read.map(|_| line));
-    });
-    let line = answer.await?.context("cannot read the answer")?;
-    Ok(matches!(line.trim(), "y" | "Y" | "yes"))
 }

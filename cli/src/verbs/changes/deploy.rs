@@ -5,24 +5,26 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use api::{AppOutline, OneApp};
-use client::{MasterClient, Method, StatusCode, app_path};
+use client::{MasterClient, Method, app_path};
 use serde_json::Value;
 use spec::app::group;
 use spec::app::pod::is_pod_document;
 
 use super::apply;
-use super::definition::SourcedDefinition;
-use super::plan::{self, PlannedChange};
 use crate::args::{ChangeArgs, DeployArgs, Output, WaitArgs};
 use crate::host::shell::quote;
 use crate::host::text_file::shown_name;
 use crate::output::terminal;
-use crate::verbs::apps::is_deploying;
-use crate::verbs::changes::locks::change;
-use crate::verbs::uploads::files::LocalFiles;
-use crate::verbs::uploads::images::LocalImages;
-use crate::verbs::wait::{AcceptedChange, wait_for_deployment};
-use crate::verbs::{jobs, routes};
+use crate::shared::apps::is_deploying;
+use crate::shared::cluster::{require_0_4, require_0_5};
+use crate::shared::definition::SourcedDefinition;
+use crate::shared::locks::change;
+use crate::shared::plan::{self, PlannedChange};
+use crate::shared::releases;
+use crate::shared::routes::print_urls;
+use crate::shared::uploads::files::LocalFiles;
+use crate::shared::uploads::images::LocalImages;
+use crate::shared::wait::{AcceptedChange, wait_for_deployment};
 
 /// What to do with a Compose file that comes from standard input, or is among definitions.
 const FROM_COMPOSE: &str = "deploy it with `clusterctl compose -f FILE up`";
@@ -61,7 +63,7 @@ pub async fn run(master: &MasterClient, output: Output, args: DeployArgs) -> any
         files.upload(master).await?;
     }
     LocalImages::of(args.change.push, args.change.plan).handle(master, &document).await?;
-    let release = super::releases::query(&args.change.release, Some(args.file.as_ref()));
+    let release = releases::query(&args.change.release, Some(args.file.as_ref()));
     let deployed = match group::is_group(&document) {
         true => deploy_group(master, output, args.change, &release, &document).await,
         false => deploy_apps(master, output, args.change, &release, &document).await,
@@ -111,33 +113,6 @@ pub async fn require_support(master: &MasterClient, document: &Value) -> anyhow:
     }
     let Some(what) = recent_feature(document) else { return Ok(()) };
     require_0_4(master, what).await
-}
-
-/// Fails if the leader is older than 0.4, and so would ignore `what`.
-pub async fn require_0_4(master: &MasterClient, what: &str) -> anyhow::Result<()> {
-    require_route(master, "/v2/pods?limit=1", "0.4", what).await
-}
-
-/// Fails if the leader is older than 0.5.
-pub async fn require_0_5(master: &MasterClient, what: &str) -> anyhow::Result<()> {
-    require_route(master, "/v1/volume-copies", "0.5", what).await
-}
-
-/// Fails if the leader is older than 0.6.
-pub async fn require_0_6(master: &MasterClient, what: &str) -> anyhow::Result<()> {
-    require_route(master, "/v1/machines", "0.6", what).await
-}
-
-async fn require_route(master: &MasterClient, path: &str, release: &str, what: &str) -> anyhow::Result<()> {
-    match master.get::<Value>(path).await {
-        Err(error) if error.has_status(StatusCode::NOT_FOUND) => {
-            bail!(
-                "the masters do not support {what}: upgrade them to {release} or later. Nothing was changed"
-            )
-        }
-        // The change itself reports any other error.
-        _ => Ok(()),
-    }
 }
 
 /// Whether a document has a route that masters of 0.4 would serve without its rules.
@@ -218,7 +193,7 @@ pub async fn wait_and_print_urls(
     let apps = change.apps.clone();
     let exit = wait_for_deployment(master, output, change, wait, max_failures).await?;
     if exit == ExitCode::SUCCESS && output == Output::Table {
-        routes::print_urls(master, &apps).await;
+        print_urls(master, &apps).await;
     }
     Ok(exit)
 }
@@ -269,7 +244,7 @@ pub fn check_kind(document: &Value, file: &str) -> anyhow::Result<()> {
         Value::Object(fields) if fields.get("services").is_some_and(Value::is_object) => {
             bail!("{name} is a file of Docker Compose: {FROM_COMPOSE}")
         }
-        job if jobs::is_job(job) => {
+        job if crate::shared::jobs::is_job(job) => {
             let file = quote(file);
             bail!(
                 "{name} is a job: `clusterctl jobs save {file}` stores it with its schedules, and `clusterctl run \
@@ -289,7 +264,9 @@ pub fn check_kind(document: &Value, file: &str) -> anyhow::Result<()> {
         Value::Object(fields) if !fields.get("id").is_some_and(Value::is_string) => {
             bail!("{name}: every app and group needs an `id`, a string such as \"/shop/web\"")
         }
-        Value::Array(list) if list.iter().any(|part| jobs::is_job(part) || !part["apps"].is_null()) => {
+        Value::Array(list)
+            if list.iter().any(|part| crate::shared::jobs::is_job(part) || !part["apps"].is_null()) =>
+        {
             bail!(
                 "{name} has jobs or groups among several definitions: `clusterctl apply FOLDER` takes the folder that it is in"
             )

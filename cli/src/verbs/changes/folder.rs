@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 use spec::reader::{self, SourceNode};
 
-use super::definition::SourcedDefinition;
 use super::deploy;
 use crate::host::text_file;
 use crate::output::table::text;
 use crate::output::terminal;
-use crate::verbs::jobs;
-use crate::verbs::uploads::files::sources_of;
+use crate::shared::definition::SourcedDefinition;
+use crate::shared::jobs::complete_job;
+use crate::shared::uploads::files::sources_of;
 
 /// The syntaxes of definitions.
 const EXTENSIONS: [&str; 5] = ["yaml", "yml", "json", "jsonc", "json5"];
@@ -144,7 +144,7 @@ impl FolderContent {
     fn add(&mut self, file: &SourcedDefinition) -> anyhow::Result<()> {
         self.files += 1;
         // In a list, an id alone is an empty group.
-        if !file.json.is_array() && !jobs::is_job(&file.json) {
+        if !file.json.is_array() && !crate::shared::jobs::is_job(&file.json) {
             deploy::check_kind(&file.json, &file.file)?;
         }
         for mut part in file.parts() {
@@ -154,8 +154,8 @@ impl FolderContent {
                     part.beginning()
                 );
             }
-            if jobs::is_job(&part.json) {
-                part.json = jobs::complete_job(part.json, &part.file)?;
+            if crate::shared::jobs::is_job(&part.json) {
+                part.json = complete_job(part.json, &part.file)?;
                 self.jobs.push(part);
             } else {
                 self.definitions.push(part);

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::bail;
-use api::{AgentDetails, AgentList, AgentPresence, OneAgent, SchedulingState, TaskPhase, UsageInfo};
+use api::{AgentDetails, AgentList, AgentPresence, OneAgent, SchedulingState, TaskPhase};
 use client::{MasterClient, Method};
 
 use super::ca::certificate;
 use super::volumes;
 use crate::args::{AgentsVerb, GREEN, Output, RED, YELLOW};
-use crate::output::table::{number, paint, print_done, print_json, table, text};
+use crate::output::table::{number, paint, print_done, print_json, table};
 use crate::output::terminal;
-use crate::verbs::ids::short_agent;
-use crate::verbs::listing::{Listing, parse, show, take_field};
+use crate::shared::cells::mebibytes;
+use crate::shared::ids::short_agent;
+use crate::shared::listing::{Listing, parse, show, take_field};
 
 /// Time between two looks at an agent that is drained.
 const DRAIN_POLL: Duration = Duration::from_secs(1);
@@ -74,11 +75,6 @@ fn agent_lines(agents: Vec<AgentDetails>) -> Vec<String> {
         rows.add_note(&conditions(agent));
     }
     rows.lines(&[3, 4, 5, 6, 7], "no agents; `clusterctl agent --help` says how to run one")
-}
-
-/// Formats the used memory in MiB.
-pub fn mebibytes(used: Option<UsageInfo>) -> String {
-    text(used.map(|used| used.mem_bytes >> 20))
 }
 
 /// Returns `connected`, `silent 12s` or `lost`. An agent that is silent is declared lost later.
@@ -323,7 +319,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::verbs::testing::{V2, typed};
+    use crate::shared::testing::{V2, typed};
 
     #[test]
     fn agents_are_found_by_id_and_by_a_host_name_that_only_one_has() {

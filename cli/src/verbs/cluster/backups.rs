@@ -4,10 +4,8 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
-use api::{
-    BackupChange, BackupList, BackupState, BackupStatus, BackupSubjectInfo, BackupSummary, VolumeList,
-};
+use anyhow::{Context, ensure};
+use api::{BackupChange, BackupList, BackupState, BackupStatus, BackupSubjectInfo, VolumeList};
 use base::time::Timestamp;
 use client::{MasterClient, Method};
 use indicatif::HumanBytes;
@@ -21,10 +19,9 @@ use crate::backup_target;
 use crate::output::table::{age, paint, print_done, table, text};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::verbs::ids::short_task;
-use crate::verbs::listing::{Listing, parse};
-
-const POLL: Duration = Duration::from_millis(200);
+use crate::shared::backups::POLL;
+use crate::shared::ids::short_task;
+use crate::shared::listing::{Listing, parse};
 
 /// Runs a verb below `backups`.
 pub async fn run(master: &MasterClient, output: Output, verb: Option<BackupsVerb>) -> anyhow::Result<()> {
@@ -134,31 +131,6 @@ async fn finish(
     Ok(())
 }
 
-/// Waits for the queued backups of a volume or a group that is about to be deleted, and fails if one of them does.
-pub async fn await_queued(master: &MasterClient, path: &str) -> anyhow::Result<()> {
-    // A master of 0.4 lacks the route.
-    let Ok(mut status) = master.get::<BackupStatus>("/v1/backups").await else { return Ok(()) };
-    let mut queued = status.subjects.clone();
-    queued.retain(|subject| {
-        subject.state() == BackupState::Pending && Path::new(&subject.name).starts_with(path)
-    });
-    for BackupSubjectInfo { kind, name, task_id, .. } in queued {
-        terminal::print_error(&format!("waiting for the {kind} backup of {name}"));
-        let is_same =
-            |now: &&BackupSubjectInfo| now.name == name && now.kind == kind && now.task_id == task_id;
-        while status.subjects.iter().filter(is_same).any(|now| now.state() == BackupState::Pending) {
-            tokio::time::sleep(POLL).await;
-            status = master.get("/v1/backups").await?;
-        }
-        if let Some(failure) = status.subjects.iter().find(is_same).and_then(|now| now.failure.as_ref()) {
-            bail!(
-                "nothing was deleted, since the backup of {name} has failed: {failure}. Repeat the command to delete without it"
-            );
-        }
-    }
-    Ok(())
-}
-
 fn status_lines(status: BackupStatus, now: Timestamp) -> Vec<String> {
     let Some(settings) = status.settings else {
         return vec!["backups are off; `clusterctl backups enable TARGET` turns them on".to_owned()];
@@ -210,22 +182,6 @@ fn list_lines(list: BackupList) -> Vec<String> {
         ]);
     }
     rows.lines(&[5], "no backups")
-}
-
-/// Returns the line about backups in `clusterctl status`.
-pub fn summary_line(summary: &BackupSummary, now: Timestamp) -> String {
-    let last = match summary.succeeded_at {
-        _ if !summary.enabled => "off".to_owned(),
-        None => "none yet".to_owned(),
-        at => format!("at most {} old", age(at, now)),
-    };
-    match summary.unprotected {
-        0 => format!("backups: {last}"),
-        count => format!(
-            "backups: {last}; volumes without one: {count} ({})",
-            summary.unprotected_names.join(", ")
-        ),
-    }
 }
 
 async fn restore(master: &MasterClient, output: Output, args: RestoreBackupArgs) -> anyhow::Result<()> {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::args::{CaVerb, Output};
 use crate::output::table::print_json;
 use crate::output::terminal;
-use crate::verbs::listing::parse;
+use crate::shared::listing::parse;
 
 /// Time for which `ca rotate` waits until all masters have the new CA. Each master looks for one once a second.
 const ROTATION_WAIT: Duration = Duration::from_secs(10);
@@ -123,7 +123,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::verbs::testing::typed;
+    use crate::shared::testing::typed;
 
     #[test]
     fn a_rotation_names_the_agents_that_are_away() {

@@ -8,8 +8,8 @@ use crate::args::machine::MachinesVerb;
 use crate::args::{GREEN, Output, RED, YELLOW};
 use crate::contexts;
 use crate::output::table::{paint, table, text};
-use crate::verbs::ids::url_segment;
-use crate::verbs::listing::Listing;
+use crate::shared::ids::url_segment;
+use crate::shared::listing::Listing;
 
 pub async fn run(master: &MasterClient, output: Output, verb: Option<MachinesVerb>) -> anyhow::Result<()> {
     if let Some(MachinesVerb::Forecast { machine }) = verb {

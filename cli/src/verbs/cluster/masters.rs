@@ -10,7 +10,7 @@ use super::ca::certificate;
 use crate::args::{GREEN, MastersVerb, Output, RED, YELLOW};
 use crate::output::table::{number, paint, print_json, table, text};
 use crate::output::terminal;
-use crate::verbs::listing::{Listing, show};
+use crate::shared::listing::{Listing, show};
 
 /// Runs a verb below `masters`.
 pub async fn run(master: &MasterClient, output: Output, verb: MastersVerb) -> anyhow::Result<()> {
@@ -176,7 +176,7 @@ fn path_segment(name: &str) -> anyhow::Result<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verbs::testing::typed;
+    use crate::shared::testing::typed;
 
     #[test]
     fn masters_are_listed_with_the_use_of_their_disks() {

@@ -5,6 +5,8 @@ pub mod backup;
 pub mod backups;
 pub mod ca;
 pub mod events;
+pub mod images;
+pub mod log_shipping;
 pub mod machines;
 pub mod masters;
 pub mod network;

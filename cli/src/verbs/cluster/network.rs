@@ -1,23 +1,17 @@
 //! `clusterctl network`: shows, enables, disables and tests the cluster network.
 
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
 use api::{NetworkChange, NetworkCheck, NetworkStatus};
 use client::{MasterClient, Method};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
 use crate::args::{GREEN, NetworkVerb, Output, RED, YELLOW};
 use crate::output::table::{paint, table, text};
 use crate::output::terminal;
-use crate::verbs::listing::{Listing, parse};
+use crate::shared::listing::{Listing, parse};
+use crate::shared::network::{PATH, after_setup};
 
-const PATH: &str = "/v1/network";
 const TOO_OLD: &str = "these masters have no cluster network; upgrade them to 0.4 or later";
-/// How long `enable` waits for the machines, and how often it asks.
-const SETUP_MAX: Duration = Duration::from_secs(15);
-const SETUP_STEP: Duration = Duration::from_millis(200);
 
 /// Runs a verb below `network`.
 pub async fn run(master: &MasterClient, output: Output, verb: NetworkVerb) -> anyhow::Result<()> {
@@ -47,19 +41,6 @@ pub async fn run(master: &MasterClient, output: Output, verb: NetworkVerb) -> an
         NetworkVerb::Check => return check(master, output).await,
     };
     Listing::of(output, status, status_lines)?.print()
-}
-
-/// Returns the status once every machine is ready or has a problem.
-pub async fn after_setup(master: &MasterClient) -> anyhow::Result<Value> {
-    let deadline = Instant::now() + SETUP_MAX;
-    loop {
-        let answer = master.get(PATH).await?;
-        let machines = parse::<NetworkStatus>(&answer)?.machines;
-        if machines.iter().all(|it| it.ready || it.problem.is_some()) || Instant::now() >= deadline {
-            return Ok(answer);
-        }
-        sleep(SETUP_STEP).await;
-    }
 }
 
 async fn check(master: &MasterClient, output: Output) -> anyhow::Result<()> {

@@ -9,8 +9,8 @@ use crate::args::Output;
 use crate::args::notify::{ChannelArgs, NotifyVerb};
 use crate::output::table::{in_one_unit, print_done, table};
 use crate::output::terminal;
-use crate::verbs::ids::url_segment;
-use crate::verbs::listing::Listing;
+use crate::shared::ids::url_segment;
+use crate::shared::listing::Listing;
 
 /// Runs a verb below `notify`.
 pub async fn run(master: &MasterClient, output: Output, verb: NotifyVerb) -> anyhow::Result<()> {

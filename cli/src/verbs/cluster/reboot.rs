@@ -23,9 +23,9 @@ use crate::args::Output;
 use crate::args::remote::RebootArgs;
 use crate::contexts::{self, Machine, parse_ssh};
 use crate::output::terminal;
-use crate::verbs::changes::apply::confirm;
-use crate::verbs::changes::deploy::require_0_5;
-use crate::verbs::listing::{parse, take_field};
+use crate::shared::cluster::require_0_5;
+use crate::shared::listing::{parse, take_field};
+use crate::shared::question::confirm;
 
 const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 const DOCKER_WORKS: &str = "timeout 20 docker version";

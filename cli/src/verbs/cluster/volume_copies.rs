@@ -12,9 +12,9 @@ use transfer::TransferBody;
 use crate::args::{Output, RED, YELLOW};
 use crate::output::table::{age, paint, print_json, table, time_until};
 use crate::output::terminal;
-use crate::verbs::changes::apply::confirm;
-use crate::verbs::ids::url_segment;
-use crate::verbs::listing::take_field;
+use crate::shared::ids::url_segment;
+use crate::shared::listing::take_field;
+use crate::shared::question::confirm;
 
 const PATH: &str = "/v1/volume-copies";
 

@@ -27,8 +27,10 @@ use crate::args::{GREEN, Output, RED, VolumesVerb, YELLOW};
 use crate::output::table::{paint, print_json, table, text};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::verbs::ids::{short_task, url_segment};
-use crate::verbs::listing::{Listing, parse, take_field};
+use crate::shared::backups;
+use crate::shared::cluster::path_of;
+use crate::shared::ids::{short_task, url_segment};
+use crate::shared::listing::{Listing, parse, take_field};
 
 /// Time between two looks at a transfer.
 const POLL: Duration = Duration::from_millis(250);
@@ -97,7 +99,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
                 }
                 None => {
                     let volume = find(master, &volume.volume).await?;
-                    super::backups::await_queued(master, &volume.owner).await?;
+                    backups::await_queued(master, &volume.owner).await?;
                     (
                         master.call(Method::DELETE, &path_of(&volume), None).await?,
                         format!("the volume {}", volume.owner),
@@ -244,10 +246,6 @@ fn choose<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<&'a Volum
 fn mounted_by<'a>(volumes: &'a [VolumeInfo], app: &str) -> Vec<&'a VolumeInfo> {
     let is_app = |id: &String| id.trim_start_matches('/') == app.trim_start_matches('/');
     volumes.iter().filter(|volume| volume.shared_by.iter().flatten().any(is_app)).collect()
-}
-
-pub fn path_of(volume: &VolumeInfo) -> String {
-    format!("/v1/volumes/{}", url_segment(&volume.task_id))
 }
 
 async fn path_with_target(

@@ -8,13 +8,12 @@ use client::MasterClient;
 use compose::Options;
 use spec::wire::exec::ExecOptions;
 
-use super::services::DockerState;
-use super::services::{self, containers, state_of};
+use super::services::{self, DockerState, containers, state_of};
 use crate::args::{CopyEnd, CpArgs, LogsArgs, Output, ProcessArgs, ReplicaArg, ServiceLogsArgs};
 use crate::output::terminal;
-use crate::verbs::logs::{self, ProjectLog};
-use crate::verbs::tasks::copy;
-use crate::verbs::tasks::exec::{Session, Streams};
+use crate::shared::copy;
+use crate::shared::exec::{Session, Streams};
+use crate::shared::logs::{self, ProjectLog};
 
 impl ProcessArgs {
     pub(super) fn command(&self) -> &[String] {

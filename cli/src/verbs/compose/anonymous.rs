@@ -20,7 +20,7 @@ use super::{local, volumes};
 use crate::args::UpArgs;
 use crate::host::local_docker;
 use crate::output::terminal;
-use crate::verbs::ids::url_segment;
+use crate::shared::ids::url_segment;
 
 const COPIES: &str = "/v1/volume-copies";
 /// Time for a task to stop, and for its agent to copy a volume.

@@ -13,10 +13,9 @@ use spec::wire::TaskControl;
 
 use super::deployed::REMOVAL;
 use super::progress::ServiceLines;
-use super::services::DockerState;
-use super::services::{Service, ServiceOutline, containers, state_of};
-use crate::verbs::apps::status::app_status;
-use crate::verbs::wait::POLL_INTERVAL;
+use super::services::{DockerState, Service, ServiceOutline, containers, state_of};
+use crate::shared::apps::app_status;
+use crate::shared::wait::POLL_INTERVAL;
 
 /// Tells a schedule that `stop` has paused from one that a preview leaves out.
 const STOPPED_LABEL: &str = "gantry.stopped";
@@ -216,7 +215,7 @@ fn waves(services: &[Service]) -> Vec<Vec<&Service>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verbs::testing::typed;
+    use crate::shared::testing::typed;
 
     #[test]
     fn a_service_starts_after_all_that_it_depends_on() {

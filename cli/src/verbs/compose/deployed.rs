@@ -13,12 +13,12 @@ use serde_json::Value;
 use super::services::DockerState;
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
 use crate::output::table::{paint, table, text};
-use crate::verbs::apps::below;
-use crate::verbs::apps::status::{app_status, scheduled_state};
-use crate::verbs::ids::url_segment;
-use crate::verbs::listing::{Listing, parse, take_field};
-use crate::verbs::routes::maintenance_note;
-use crate::verbs::wait::reason_and_advice;
+use crate::shared::apps::{app_status, below};
+use crate::shared::cells::scheduled_state;
+use crate::shared::ids::url_segment;
+use crate::shared::listing::{Listing, parse, take_field};
+use crate::shared::routes::maintenance_note;
+use crate::shared::wait::reason_and_advice;
 
 /// How a removal waits: it does not queue behind a deployment, which may never end.
 pub const REMOVAL: WaitArgs = WaitArgs { force: true, detach: false, timeout: Duration::from_secs(600) };

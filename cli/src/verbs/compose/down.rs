@@ -15,15 +15,14 @@ use spec::wire::TaskControl;
 use super::control;
 use super::deployed::{DeployedProject, REMOVAL};
 use super::progress::{self, ServiceLines};
-use super::services::DockerState;
-use super::services::{self, Service, containers, state_of};
+use super::services::{self, DockerState, Service, containers, state_of};
 use crate::args::{DownArgs, Output, RmArgs};
 use crate::output::table::{print_done, print_json};
 use crate::output::terminal;
-use crate::verbs::changes::apply::confirm;
-use crate::verbs::cluster::backups;
-use crate::verbs::ids::url_segment;
-use crate::verbs::wait::AcceptedChange;
+use crate::shared::backups::await_queued;
+use crate::shared::ids::url_segment;
+use crate::shared::question::confirm;
+use crate::shared::wait::AcceptedChange;
 
 pub async fn down(
     master: &MasterClient,
@@ -52,7 +51,7 @@ pub async fn down(
             master.base_url()
         );
         ensure!(args.yes || ids.is_empty() || confirm(&question).await?, "nothing was changed");
-        backups::await_queued(master, &deployed.group).await?;
+        await_queued(master, &deployed.group).await?;
     }
     if let timeout_seconds @ Some(_) = args.stop.timeout {
         let runs = |service: &&Service| {

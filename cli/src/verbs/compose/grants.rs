@@ -13,9 +13,9 @@ use super::local;
 use crate::args::UpArgs;
 use crate::host::shell;
 use crate::output::terminal;
-use crate::verbs::access::policy_path;
-use crate::verbs::changes::apply::confirm;
-use crate::verbs::cluster::network;
+use crate::shared::cluster::policy_path;
+use crate::shared::network::after_setup;
+use crate::shared::question::confirm;
 
 /// All that keeps a project from being deployed, if an administrator can grant all of it.
 pub struct Needs {
@@ -46,7 +46,7 @@ impl Needs {
         }
         if self.network {
             master.execute(Method::POST, "/v1/network/enable", None).await?;
-            network::after_setup(master).await?;
+            after_setup(master).await?;
         }
         for MissingGrant { group, grant } in &self.grants {
             master.execute(Method::PATCH, &policy_path(group), Some(&policy_change(grant))).await?;

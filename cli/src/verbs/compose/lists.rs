@@ -10,12 +10,12 @@ use compose::translate::PROJECT_LABEL;
 use serde_json::{Value, json};
 
 use super::deployed;
-use super::services::DockerState;
-use super::services::{self, Service, ServiceOutline, containers, state_of};
+use super::services::{self, DockerState, Service, ServiceOutline, containers, state_of};
 use crate::args::{FormatArgs, Output, PsArgs, ReplicaArg};
 use crate::output::table::table;
-use crate::verbs::changes::releases::with_expiries;
-use crate::verbs::listing::Listing;
+use crate::shared::cells;
+use crate::shared::listing::Listing;
+use crate::shared::releases::with_expiries;
 
 pub async fn ps(
     master: &MasterClient,
@@ -70,7 +70,7 @@ fn records_of(service: &Service) -> Vec<Value> {
             DockerState::Exited => format!("Exited ({code})"),
             DockerState::Restarting => format!("Restarting ({code})"),
             _ => "Created".to_owned(),
-        } + crate::verbs::tasks::role(task.and_then(|task| task.primary));
+        } + cells::role(task.and_then(|task| task.primary));
         let number = task.map_or(number, |task| app.number_of(task, number));
         let name = match app.start_on_attach {
             true => app.id[1..].replace('/', "-"),

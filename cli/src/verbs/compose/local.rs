@@ -15,7 +15,7 @@ use crate::args::{ComposeVerb, ConfigLists, ProjectArgs, RED, Verb, YELLOW};
 use crate::contexts;
 use crate::output::table::paint;
 use crate::output::terminal;
-use crate::verbs::uploads::files::LocalFiles;
+use crate::shared::uploads::files::LocalFiles;
 
 /// Files whose only purpose is that Git keeps their directory.
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];

@@ -27,13 +27,14 @@ use client::{MasterClient, Method};
 use serde_json::json;
 use spec::wire::TaskControl;
 
-pub use self::local::pinned_context;
-pub use self::up::deploy_file;
-use super::changes::releases::list as list_releases;
-use super::listing::show;
 use crate::args::{ComposeVerb, ConfigFormat, DownArgs, Output, ProjectArgs};
 use crate::output::table::{print_done, print_json};
 use crate::output::terminal;
+use crate::shared::listing::show;
+use crate::shared::releases::list as list_releases;
+
+pub use self::local::pinned_context;
+pub use self::up::deploy_file;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 

@@ -9,7 +9,7 @@ use compose::translate::Translation;
 use serde_json::Value;
 
 use super::deployed::{self, DeployedProject};
-use crate::verbs::ids::url_segment;
+use crate::shared::ids::url_segment;
 
 /// See `SECRETS_LABEL` of the state, which newer masters set themselves.
 const CHANGED_LABEL: &str = "gantry.secrets.changedAt";

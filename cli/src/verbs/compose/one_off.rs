@@ -22,9 +22,9 @@ use super::{control, local, services, up};
 use crate::args::{OneOffArgs, Output, UpArgs};
 use crate::host::ended_by_signal::StopSignals;
 use crate::output::terminal;
-use crate::verbs::apps::status::app_status;
-use crate::verbs::tasks::exec::Session;
-use crate::verbs::wait::{POLL_INTERVAL, reason_and_advice};
+use crate::shared::apps::app_status;
+use crate::shared::exec::Session;
+use crate::shared::wait::{POLL_INTERVAL, reason_and_advice};
 
 pub async fn run(master: &MasterClient, options: &Options, args: &OneOffArgs) -> anyhow::Result<ExitCode> {
     let service = &args.process.words[0];

@@ -14,10 +14,10 @@ use super::services::Service;
 use crate::args::{GREEN, RED, WaitArgs};
 use crate::output::table::paint;
 use crate::output::terminal;
-use crate::verbs::apps::status::app_status;
-use crate::verbs::wait::progress::has_health_checks;
-use crate::verbs::wait::wait_reasons::{print_reasons, print_warnings};
-use crate::verbs::wait::{
+use crate::shared::apps::app_status;
+use crate::shared::wait::progress::has_health_checks;
+use crate::shared::wait::wait_reasons::{print_reasons, print_warnings};
+use crate::shared::wait::{
     self, AcceptedChange, DeploymentStatus, DeploymentView, WaitResult, runs_all_tasks,
 };
 
@@ -271,7 +271,7 @@ fn culprits<'a>(stages: &'a BTreeMap<String, Stage>, end: &'a WaitResult) -> Vec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verbs::testing::typed;
+    use crate::shared::testing::typed;
 
     #[test]
     fn a_service_is_not_running_if_none_of_its_machines_responds() {

@@ -17,10 +17,10 @@ use crate::args::{Expires, Output, UpArgs, WaitArgs};
 use crate::host::git;
 use crate::output::table::print_json;
 use crate::output::terminal;
-use crate::verbs::changes::apply::confirm;
-use crate::verbs::changes::releases;
-use crate::verbs::listing::parse;
-use crate::verbs::uploads::images::name_all;
+use crate::shared::listing::parse;
+use crate::shared::question::confirm;
+use crate::shared::releases;
+use crate::shared::uploads::images::name_all;
 
 /// Least time that a preview gets for its uploads.
 const PREPARATION_SECONDS: u32 = 3600;

@@ -14,7 +14,7 @@ use spec::wire::RestartStage;
 
 use super::deployed::DeployedProject;
 use crate::args::ReplicaArg;
-use crate::verbs::listing::parse;
+use crate::shared::listing::parse;
 
 /// The app of a service or of `run`, with its tasks.
 pub type Service = AppInfo<ServiceOutline>;

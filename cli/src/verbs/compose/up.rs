@@ -16,19 +16,20 @@ use spec::wire::TaskControl;
 
 use super::deployed::{DeployedProject, id_of, service_of};
 use super::progress::{self, ServiceLines};
-use super::releases::PreparedRelease;
-use super::services::DockerState;
-use super::{check, control, images, local, network, older_masters, releases, secrets, services, volumes};
+use super::releases::{self, PreparedRelease};
+use super::services::{self, DockerState};
+use super::{check, control, images, local, network, older_masters, secrets, volumes};
 use crate::args::{ChangeArgs, Expires, Output, UpArgs, WaitArgs};
 use crate::connection::has_status;
 use crate::output::table::print_json;
 use crate::output::terminal;
-use crate::verbs::changes::deploy::require_0_5;
-use crate::verbs::changes::{self, plan};
-use crate::verbs::listing::{Listing, parse};
-use crate::verbs::routes;
-use crate::verbs::uploads::files::LocalFiles;
-use crate::verbs::wait::AcceptedChange;
+use crate::shared::cluster::require_0_5;
+use crate::shared::listing::{Listing, parse};
+use crate::shared::plan;
+use crate::shared::releases::print_effects;
+use crate::shared::routes::print_urls;
+use crate::shared::uploads::files::LocalFiles;
+use crate::shared::wait::AcceptedChange;
 
 /// The files describe the whole project, so they supersede any deployment of it.
 pub(super) const QUERY: &str = "force=true&partialUpdate=false&strict=true";
@@ -80,7 +81,7 @@ pub(super) async fn prepare(
 ) -> anyhow::Result<(PreparedRelease, Value, BTreeSet<String>)> {
     require_0_5(master, "Compose projects from this version of clusterctl").await?;
     let deployed = DeployedProject::read(master, &project.name).await?;
-    let last = changes::releases::read(master, &deployed.group).await?;
+    let last = crate::shared::releases::read(master, &deployed.group).await?;
     check::require_current_agents(master, &deployed.services).await?;
     // A token of one group may not be allowed to ask, but only a cluster with a CA has tokens.
     let stores_secrets = !matches!(master.get_optional::<Value>("/v1/ca").await, Ok(None));
@@ -191,7 +192,7 @@ pub async fn run(
     let ReleasePlan { effects, plan: of_apps, .. } = parse(&planned)?;
     let effects = ReleaseEffects { added_routes: Vec::new(), changed_images: Vec::new(), ..effects };
     if args.plan {
-        changes::releases::print_effects(&effects, true);
+        print_effects(&effects, true);
         Listing::of(output, planned, |plan| plan::lines(&plan))?.print()?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -223,7 +224,7 @@ pub async fn run(
     start(master, first, Some(&lines), args).await?;
     super::anonymous::carry_over(master, &release.translation).await?;
     let answer = release.send(master).await?;
-    changes::releases::print_effects(&effects, false);
+    print_effects(&effects, false);
     let PreparedRelease { deployed, translation, parts, is_whole, .. } = release;
     let ids: Vec<String> = translation.apps.values().map(|app| app.id.clone()).collect();
     let removed = if is_whole { parts.remove } else { Vec::new() };
@@ -242,7 +243,7 @@ pub async fn run(
     if output == Output::Json {
         print_json(&result)?;
     } else if has_succeeded && !args.is_for_run {
-        routes::print_urls(master, &ids).await;
+        print_urls(master, &ids).await;
     }
     if has_succeeded && !args.no_wait {
         let is_unserved = |route: &RouteInfo| route.problem.is_some() && ids.contains(&route.app);

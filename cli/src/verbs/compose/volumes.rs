@@ -22,17 +22,18 @@ use transfer::TransferBody;
 
 use self::docker::DockerData;
 use self::folder::FolderUpdate;
-pub use self::members::check_members;
-pub use self::run_output::fetch_output;
-pub use self::task_copies::refuse_changed_files;
 use super::deployed::DeployedProject;
 use super::local;
 use crate::args::DataArgs;
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::verbs::changes::apply::confirm;
-use crate::verbs::cluster::volumes::path_of;
-use crate::verbs::ids::url_segment;
+use crate::shared::cluster::path_of;
+use crate::shared::ids::url_segment;
+use crate::shared::question::confirm;
+
+pub use self::members::check_members;
+pub use self::run_output::fetch_output;
+pub use self::task_copies::refuse_changed_files;
 
 /// The label whose change replaces the tasks of an app after an edit of its folders.
 const EDITS_LABEL: &str = "gantry.folders.revision";

@@ -7,13 +7,14 @@ use api::{RunDetails, RunPhase, RunSummary, UsageReport};
 use client::MasterClient;
 use serde_json::Value;
 
-use super::waiting::{wait_text, waiting_runs};
+use super::waiting::wait_text;
 use super::{array, painted_status};
 use crate::args::Output;
 use crate::args::accounting::{RunsArgs, UsageArgs};
 use crate::output::table::{age, in_one_unit, table, text};
-use crate::verbs::ids::url_segment;
-use crate::verbs::listing::{Listing, parse};
+use crate::shared::ids::url_segment;
+use crate::shared::jobs::waiting_runs;
+use crate::shared::listing::{Listing, parse};
 
 async fn read(master: &MasterClient, path: &str) -> anyhow::Result<Value> {
     master

@@ -15,18 +15,18 @@ use serde_json::{Value, json};
 use spec::job::{JobArray, index_name};
 use tokio::time::sleep;
 
-use super::collect::{DOWNLOADS_MAX, download, shown_path};
 use super::run_output::FollowedRun;
-use super::{job_id, last_run, run_id, run_path};
 use crate::args::{ArrayArgs, CollectArgs, Output, RunArgs};
 use crate::host::shell::quote;
 use crate::host::text_file;
 use crate::output::table::{print_json, text};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::verbs::listing::parse;
-use crate::verbs::logs::log_tasks::LogTask;
-use crate::verbs::logs::{RESUME_MAX, RESUME_PAUSE};
+use crate::shared::collect::{DOWNLOADS_MAX, download, shown_path};
+use crate::shared::jobs::{job_id, last_run, run_id, run_path};
+use crate::shared::listing::parse;
+use crate::shared::logs::log_tasks::LogTask;
+use crate::shared::logs::{RESUME_MAX, RESUME_PAUSE};
 
 /// Pause between two looks at the run.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -1,29 +1,30 @@
 //! Runs that outlive their client: the options that keep their files, `clusterctl collect` and `clusterctl attach`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use api::{ResultsBudget, RunDetails, RunPhase, RunResults, SavedTaskInfo, TaskPhase};
+use api::{ResultsBudget, RunDetails, RunPhase, RunResults, TaskPhase};
 use base::ids::RunId;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
 use spec::app::{CheckpointSpec, ResultsSpec};
 use spec::job::saved_files::sandbox_path;
 
-use super::collect::{Collection, download, shown_path};
 use super::waiting::wait_for_start;
-use super::{array, job_id, last_run, require_own_group, run_id, run_named, run_path, runs_before};
+use super::{array, require_own_group};
 use crate::args::results::CollectRunArgs;
 use crate::args::{CollectArgs, LogFile, LogsArgs, Output, RunArgs};
 use crate::host::shell::quote;
 use crate::output::table::{in_one_unit, text};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::verbs::logs;
-use crate::verbs::logs::log_lines::{LineFormat, is_error, write_all};
-use crate::verbs::logs::log_tasks::{LogTask, latest_tasks, split_task_id, unended_tasks};
+use crate::shared::collect::{Collection, RunFiles, download, saved_task, shown_path};
+use crate::shared::jobs::{job_id, last_run, run_id, run_named, run_path, runs_before};
+use crate::shared::logs;
+use crate::shared::logs::log_lines::{LineFormat, is_error, write_all};
+use crate::shared::logs::log_tasks::{LogTask, split_task_id, unended_tasks};
 
 /// Adds to a job what the options keep. What 0.4 could do works as it did, from sandboxes, until the whole cluster is upgraded.
 pub(super) async fn add_options(
@@ -164,91 +165,6 @@ pub(super) async fn unresumed_note(master: &MasterClient, id: &RunId) -> Option<
 /// Whether a job keeps results or checkpoints.
 pub(super) fn saves_files(job: &Value) -> bool {
     job["checkpoint"].is_object() || job["results"].is_object()
-}
-
-/// What the masters know of a run. Results may outlast the record of their run, and that lists only some tasks of a large one.
-pub struct RunFiles {
-    id: RunId,
-    run: RunDetails,
-    saved: RunResults,
-}
-
-fn saved_task(saved: &SavedTaskInfo) -> LogTask {
-    let mut task = LogTask::new(saved.id.clone(), None);
-    task.instance.clone_from(&saved.instance);
-    task
-}
-
-impl RunFiles {
-    /// After `--failed`, each index comes from the latest run that has it.
-    pub async fn of(master: &MasterClient, id: RunId) -> anyhow::Result<Self> {
-        let mut files = Self::of_one(master, id).await?;
-        let before = if files.is_rerun() { runs_before(master, &files.id).await? } else { Vec::new() };
-        for id in before {
-            let earlier = Self::of_one(master, id).await?;
-            let is_first = !earlier.is_rerun();
-            let Self { run, saved, .. } = earlier;
-            let known: BTreeSet<_> = files.tasks().into_iter().map(|task| task.instance).collect();
-            files.run.tasks.extend(run.tasks.into_iter().filter(|task| !known.contains(&task.instance)));
-            files.saved.tasks.extend(saved.tasks.into_iter().filter(|task| !known.contains(&task.instance)));
-            files.saved.failure = files.saved.failure.take().or(saved.failure);
-            files.saved.expires_at = files.saved.expires_at.map(|at| at.min(saved.expires_at.unwrap_or(at)));
-            if files.saved.paths.is_empty() {
-                files.saved.paths = saved.paths;
-            }
-            if is_first {
-                break;
-            }
-        }
-        Ok(files)
-    }
-
-    fn is_rerun(&self) -> bool {
-        self.run.array.as_ref().is_some_and(|array| array.skipped > 0)
-    }
-
-    async fn of_one(master: &MasterClient, id: RunId) -> anyhow::Result<Self> {
-        let run: Option<RunDetails> = master.get_optional(&run_path(&id)).await?;
-        let saved: RunResults =
-            master.get_optional(&format!("{}/results", run_path(&id))).await?.unwrap_or_default();
-        ensure!(
-            run.is_some() || saved.bytes > 0,
-            "there is no run {id}; `clusterctl runs {}` lists them",
-            id.job
-        );
-        Ok(Self { id, run: run.unwrap_or_default(), saved })
-    }
-
-    /// Returns the last attempt of each instance.
-    pub fn tasks(&self) -> Vec<LogTask> {
-        let mut tasks: Vec<LogTask> =
-            self.saved.tasks.iter().map(saved_task).chain(latest_tasks(&self.run)).collect();
-        tasks.sort_by_key(|task| split_task_id(&task.id).1);
-        let latest = tasks.into_iter().map(|task| (task.instance_id().to_owned(), task.with_container(None)));
-        latest.collect::<BTreeMap<_, _>>().into_values().collect()
-    }
-
-    /// Whether each instance gets a directory.
-    pub fn has_several(&self) -> bool {
-        self.run.array.is_some() || self.tasks().len() > 1
-    }
-
-    /// Fetches these paths of some tasks. Returns whether all were found, in an array for each successful index.
-    pub async fn fetch(&self, collection: &mut Collection<'_>, tasks: &[LogTask], paths: &[PathBuf]) -> bool {
-        let expected = self.run.array.as_ref().map_or(0, |array| array.succeeded) as usize;
-        let mut is_complete = true;
-        for path in paths {
-            let found = collection.fetch_and_report(tasks, path).await;
-            if found < expected {
-                terminal::print_error(&format!(
-                    "{expected} indexes of {} have succeeded, but only {found} delivered it",
-                    self.id
-                ));
-            }
-            is_complete &= found >= expected.max(1);
-        }
-        is_complete && !collection.has_failed
-    }
 }
 
 /// `clusterctl collect`.

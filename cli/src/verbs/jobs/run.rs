@@ -19,21 +19,21 @@ use super::command_job::job_of;
 use super::results::{report_saved, saves_files, unresumed_note, unsaved_options};
 use super::run_output::{self, FollowedRun};
 use super::waiting::wait_for_start;
-use super::{
-    array, collect, dependents, job_id, print_answer, put_job, read_job, require_own_group, run_path,
-};
+use super::{array, dependents, print_answer, read_job, require_own_group};
 use crate::args::{Output, RunArgs};
 use crate::connection::{has_status, refusal};
 use crate::host::ended_by_signal::{EndedBySignal, StopSignals};
 use crate::host::shell::quote;
 use crate::output::table::text;
 use crate::output::terminal;
-use crate::verbs::changes::definition::SourcedDefinition;
-use crate::verbs::changes::deploy::{require_0_4, require_0_6};
-use crate::verbs::listing::parse;
-use crate::verbs::logs::log_lines::Unwritable;
-use crate::verbs::uploads::files::LocalFiles;
-use crate::verbs::uploads::images::LocalImages;
+use crate::shared::cluster::{require_0_4, require_0_6};
+use crate::shared::collect;
+use crate::shared::definition::SourcedDefinition;
+use crate::shared::jobs::{job_id, put_job, run_path};
+use crate::shared::listing::parse;
+use crate::shared::logs::log_lines::Unwritable;
+use crate::shared::uploads::files::LocalFiles;
+use crate::shared::uploads::images::LocalImages;
 
 /// Maximum time to print what the tasks of a stopped run still write. It is longer than most take to end.
 const LAST_OUTPUT_MAX: Duration = Duration::from_secs(10);

@@ -20,18 +20,18 @@ use spec::task::template::MAIN_CONTAINER;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 
-use super::run_path;
 use super::waiting::WaitNotes;
 use crate::args::{LogFile, Output};
 use crate::connection::refusal;
 use crate::output::table::text;
-use crate::verbs::apps::is_missing;
-use crate::verbs::logs::log_lines::{LineFormat, Unwritable, is_error, print_note, take_lines, write_all};
-use crate::verbs::logs::log_tasks::{
+use crate::shared::apps::is_missing;
+use crate::shared::jobs::run_path;
+use crate::shared::logs::log_lines::{LineFormat, Unwritable, is_error, print_note, take_lines, write_all};
+use crate::shared::logs::log_tasks::{
     LogQueue, LogTask, TASKS_MAX, log_path, split_task_id, tasks_of_run, unended_tasks, unseen_tasks,
 };
-use crate::verbs::logs::older_masters::{PrintedAmount, print_task};
-use crate::verbs::logs::{self, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
+use crate::shared::logs::older_masters::{PrintedAmount, print_task};
+use crate::shared::logs::{self, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
 
 /// Interval at which a small run is checked for new tasks and for its end. It grows with the run, up to five times.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -554,7 +554,7 @@ impl RunPrinter<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verbs::testing::typed;
+    use crate::shared::testing::typed;
 
     #[test]
     fn a_task_is_given_up_only_without_an_exit_code_and_with_a_replacement() {

@@ -1,32 +1,22 @@
 //! Runs that wait: why, and where they stand in the queue.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use api::{JobQueue, QueuedRun, RunDetails, StandingInfo};
+use api::{QueuedRun, RunDetails, StandingInfo};
 use base::ids::RunId;
 use base::time::Timestamp;
 use client::MasterClient;
 use spec::task::agent_text::without_counts;
 
-use super::run_path;
 use crate::output::standing::with_standing;
 use crate::output::terminal;
-use crate::verbs::logs::log_tasks::has_started;
+use crate::shared::jobs::{run_path, waiting_runs};
+use crate::shared::logs::log_tasks::has_started;
 
 /// Pause between two looks at a run that has no task yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Least time between two lines about a run that is in line. Behind a backlog its position changes with every run that ends.
 const STANDING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Returns the runs that wait for a reason, by their ids.
-pub async fn waiting_runs(master: &MasterClient) -> anyhow::Result<BTreeMap<String, QueuedRun>> {
-    let queue: Vec<JobQueue> = master.get("/v1/queue").await?;
-    let runs = queue.into_iter().flat_map(|JobQueue { job_id, runs }| {
-        runs.into_iter().map(move |run| (format!("{job_id}/{}", run.run_id), run))
-    });
-    Ok(runs.filter(|(_, run)| run.reason.is_some()).collect())
-}
 
 /// Returns why a run waits, and where it stands.
 pub fn wait_text(run: &QueuedRun, now: Timestamp) -> String {
@@ -99,7 +89,7 @@ pub async fn wait_for_start(master: &MasterClient, is_command: bool, run: &RunId
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verbs::testing::typed;
+    use crate::shared::testing::typed;
 
     #[test]
     fn a_command_that_finds_no_room_is_told_how_to_ask_for_less() {

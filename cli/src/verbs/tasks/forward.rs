@@ -15,11 +15,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::exec::{PING_INTERVAL, next_message, running_tasks};
 use crate::host::local_port;
 use crate::output::terminal;
-use crate::verbs::changes::deploy::require_0_5;
-use crate::verbs::ids::find_logged;
+use crate::shared::cluster::require_0_5;
+use crate::shared::exec::{PING_INTERVAL, next_message, running_tasks};
+use crate::shared::ids::find_logged;
 
 /// Tasks that are tried for one connection. During a deployment some don't listen yet, or no longer.
 const ATTEMPTS_MAX: usize = 3;

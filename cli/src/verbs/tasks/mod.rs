@@ -1,7 +1,5 @@
 //! `clusterctl tasks` and `clusterctl kill`.
 
-pub mod copy;
-pub mod exec;
 pub mod forward;
 pub mod top;
 
@@ -14,16 +12,14 @@ use base::time::Timestamp;
 use client::{MasterClient, Method, app_path};
 use serde_json::json as value;
 
-use super::apps::deployments::{QueuedApp, queue_items};
-use super::apps::{IsGroup, below, get_of_app};
-use super::ids::{find_task, short_task};
-use super::listing::{Listing, parse, take_field};
 use crate::args::{GREEN, Output, RED, YELLOW};
 use crate::output::table::{age, paint, print_json, table};
 use crate::output::terminal;
-
-/// Number of ports of a task that tables name.
-const PORTS_NAMED_MAX: usize = 3;
+use crate::shared::apps::{IsGroup, below, get_of_app};
+use crate::shared::cells::{ports, role, state};
+use crate::shared::deployments::{QueuedApp, queue_items};
+use crate::shared::ids::{find_task, short_task};
+use crate::shared::listing::{Listing, parse, take_field};
 
 /// Lists tasks, of one app, of a group or of all, and those that wait to be started.
 pub async fn list(master: &MasterClient, output: Output, app: Option<&str>) -> anyhow::Result<Listing> {
@@ -91,24 +87,6 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
     rows.lines(&[6], "no tasks of apps; `clusterctl runs` lists what jobs run")
 }
 
-/// Formats the state of a task, with what is unusual about it.
-pub fn state(state: &str, is_outdated: bool, silent_seconds: Option<u64>) -> String {
-    let silence = silent_seconds.filter(|_| TaskPhase::of(state) != TaskPhase::Unreachable);
-    let style = match TaskPhase::of(state) {
-        TaskPhase::Running if !is_outdated && silence.is_none() => GREEN,
-        TaskPhase::Unreachable => RED,
-        _ => YELLOW,
-    };
-    let silence = silence.map_or_else(String::new, |seconds| format!(", agent silent {seconds}s"));
-    let suffix = if is_outdated { ", old" } else { "" };
-    paint(style, &format!("{}{suffix}{silence}", state.strip_prefix("TASK_").unwrap_or(state)))
-}
-
-/// Formats what follows the state of a task with a `primaryCheck`.
-pub fn role(is_primary: Option<bool>) -> &'static str {
-    is_primary.map_or("", |is_primary| if is_primary { ", primary" } else { ", standby" })
-}
-
 /// Formats the combined result of the health checks of a task in `/v2/tasks`. Within the grace period a failing
 /// check has no counted failures. While the agent does not answer, the last results say nothing.
 fn health(task: &TaskInfo) -> String {
@@ -129,15 +107,6 @@ fn health(task: &TaskInfo) -> String {
 fn volumes(task: &TaskInfo) -> String {
     let paths: Vec<&str> = task.local_volumes.iter().map(|volume| volume.container_path.as_str()).collect();
     if paths.is_empty() { String::new() } else { format!("persistent volumes: {}", paths.join(", ")) }
-}
-
-/// Lists the first ports of a task on its machine, and how many others it has.
-pub fn ports(ports: &[u16]) -> String {
-    let mut named: Vec<String> = ports.iter().take(PORTS_NAMED_MAX).map(u16::to_string).collect();
-    if ports.len() > named.len() {
-        named.push(format!("+{}", ports.len() - named.len()));
-    }
-    if named.is_empty() { "-".to_owned() } else { named.join(",") }
 }
 
 /// Ends one task.
@@ -189,7 +158,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::verbs::testing::typed;
+    use crate::shared::testing::typed;
 
     #[test]
     fn a_reason_that_tasks_of_an_app_share_is_shown_once() {

@@ -8,9 +8,9 @@ use client::MasterClient;
 
 use crate::args::Output;
 use crate::output::table::{number, table};
-use crate::verbs::cluster::agents::mebibytes;
-use crate::verbs::ids::short_task;
-use crate::verbs::listing::{Listing, show, take_field};
+use crate::shared::cells::mebibytes;
+use crate::shared::ids::short_task;
+use crate::shared::listing::{Listing, show, take_field};
 
 /// Number of agents that are shown.
 const AGENTS_SHOWN: usize = 8;
@@ -94,7 +94,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::verbs::testing::typed;
+    use crate::shared::testing::typed;
 
     #[test]
     fn the_busiest_come_first() {

@@ -8,13 +8,14 @@ use client::{MasterClient, Method};
 use indicatif::HumanBytes;
 use serde_json::Value;
 
-use super::{POLL, choose, find_agent, find_connected, finish, mounted_by, name_of, path_of};
+use super::{POLL, choose, find_agent, find_connected, finish, mounted_by, name_of};
 use crate::args::{FailoverArgs, MirrorArgs, Output};
 use crate::output::table::print_json;
 use crate::output::terminal;
-use crate::verbs::changes::apply::confirm;
-use crate::verbs::ids::url_segment;
-use crate::verbs::listing::parse;
+use crate::shared::cluster::path_of;
+use crate::shared::ids::url_segment;
+use crate::shared::listing::parse;
+use crate::shared::question::confirm;
 
 /// Describes a mirror in one line.
 pub(super) fn summary(mirror: &MirrorInfo) -> String {

@@ -10,8 +10,8 @@ use compose::translate::definition::AppDefinition;
 use compose::translate::{Translation, anchor_of, on_machines};
 use transfer::TransferBody;
 
+use crate::shared::ids::url_segment;
 use crate::verbs::compose::deployed::DeployedProject;
-use crate::verbs::ids::url_segment;
 
 /// The label with the chosen machines, so that the choice holds while they are down.
 const LABEL: &str = "gantry.hostPaths.machines";

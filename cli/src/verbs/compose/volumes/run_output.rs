@@ -10,7 +10,7 @@ use compose::translate::Translation;
 use transfer::TransferBody;
 
 use crate::output::terminal;
-use crate::verbs::cluster::volumes::path_of;
+use crate::shared::cluster::path_of;
 
 /// By how much the clock of the command's machine may be behind that of the masters.
 const CLOCK_SECONDS: u64 = 2;

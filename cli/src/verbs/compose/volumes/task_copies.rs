@@ -15,9 +15,9 @@ use super::folder::choice;
 use super::merge::Side;
 use crate::args::DataArgs;
 use crate::host::shell::quote;
+use crate::shared::copy::unpack;
+use crate::shared::logs::log_tasks::LogTask;
 use crate::verbs::compose::deployed::{DeployedProject, id_of, service_of};
-use crate::verbs::logs::log_tasks::LogTask;
-use crate::verbs::tasks::copy::unpack;
 
 /// Returns an error for each copy with writes that the local files lack.
 pub async fn unsaved(

@@ -1,0 +1,179 @@
+//! Releases: what a deployment says about itself, and `versions` and `rollback` for a whole group.
+
+use std::path::Path;
+
+use api::{
+    DeploymentResult, ExpiryInfo, GroupRollback, ReleaseEffects, ReleaseList, ReleaseOrigin, ReleasePlan,
+};
+use base::time::Timestamp;
+use client::{MasterClient, Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::ids::url_segment;
+use super::listing::{Listing, parse};
+use super::plan;
+use super::wait::AcceptedChange;
+use crate::args::{Output, ReleaseArgs};
+use crate::host::git;
+use crate::output::table::{age, in_one_unit, table, text};
+use crate::output::terminal;
+
+/// Returns the parameters, from a leading `&` on, that make a change a release of the file or directory `source`.
+pub fn query(args: &ReleaseArgs, source: Option<&Path>) -> String {
+    let source = source.and_then(|source| std::path::absolute(source).ok());
+    query_of_commit(args, source.and_then(|source| git::head(source.ancestors().find(|path| path.is_dir())?)))
+}
+
+/// Like [`query`], for a commit and whether the sources differ from it.
+pub fn query_of_commit(args: &ReleaseArgs, commit: Option<(String, bool)>) -> String {
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    query.append_pair("release", args.message.as_deref().unwrap_or_default());
+    let user = ["GITHUB_ACTOR", "GITLAB_USER_LOGIN", "SUDO_USER", "USER", "LOGNAME"]
+        .iter()
+        .find_map(|name| std::env::var(name).ok());
+    query.extend_pairs(user.map(|user| ("user", user)));
+    if let Some((commit, is_dirty)) = commit {
+        query.append_pair("commit", &commit).append_pair("dirty", &is_dirty.to_string());
+    }
+    format!("&{}", query.finish())
+}
+
+fn releases_path(group: &str) -> String {
+    format!("/v1/releases/{}", url_segment(group.trim_matches('/')))
+}
+
+/// Returns the releases and expiries of a group, as an addition to other output: none if the masters do not answer or know them.
+pub async fn known(master: &MasterClient, group: &str) -> ReleaseList {
+    client::from_json(&master.text_now(&releases_path(group)).await.unwrap_or_default()).unwrap_or_default()
+}
+
+/// Like [`known`], for a change that depends on the answer.
+pub async fn read(master: &MasterClient, group: &str) -> anyhow::Result<ReleaseList> {
+    Ok(master.get_optional(&releases_path(group)).await?.unwrap_or_default())
+}
+
+/// Adds to a table when the groups in and around `group` expire, and whether it is protected.
+pub async fn with_expiries(master: &MasterClient, group: &str, mut listing: Listing) -> Listing {
+    if let Listing::Lines(lines) = &mut listing {
+        let ReleaseList { expiries, protected, .. } = known(master, group).await;
+        lines.extend(expiries.iter().map(|expiry| expiry_line(expiry, master.now())));
+        lines.extend(protected.map(|group| format!("{group} is protected")));
+    }
+    listing
+}
+
+pub fn expiry_line(expiry: &ExpiryInfo, now: Timestamp) -> String {
+    let group = &expiry.group;
+    match expiry.expires_at {
+        Some(end) => format!(
+            "{group} expires in {}, at {end}: its data is then deleted",
+            // The unit is rounded down, and 3d must not read as 2d a moment later.
+            in_one_unit(end.millis_since(now) * 101 / 100)
+        ),
+        None => format!(
+            "{group} does not expire until the next `compose up --expires`, because the cluster was restored"
+        ),
+    }
+}
+
+/// Says who has made a release, from what, and why.
+pub fn origin(release: &ReleaseOrigin) -> String {
+    let commit = release.short_commit().map(|commit| format!(" from {commit}")).unwrap_or_default();
+    let message = release.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+    let author = match release.author().as_str() {
+        // What the masters record in a cluster without tokens.
+        "no token" => String::new(),
+        author => format!(" by {author}"),
+    };
+    format!("release {}{author}{commit}{message}", release.number)
+}
+
+/// Lists the releases of a group.
+pub async fn list(master: &MasterClient, output: Output, group: &str) -> anyhow::Result<Listing> {
+    let answer = master.get(&releases_path(group)).await?;
+    let now = master.now();
+    Listing::of(output, answer, |ReleaseList { group, releases, expiries, .. }| {
+        let mut rows = table(&["RELEASE", "AGE", "BY", "COMMIT", "STATE", "CHANGED"]);
+        for release in releases {
+            let state = [
+                release.current.then_some("current"),
+                release.failed.then_some("failed"),
+                release.rolled_back.then_some("rolled back"),
+            ];
+            rows.add_row([
+                release.origin.number.to_string(),
+                age(release.version, now),
+                release.origin.author(),
+                text(release.origin.short_commit()),
+                state.into_iter().flatten().collect::<Vec<_>>().join(", "),
+                release.changes(&group),
+            ]);
+            rows.add_note(&release.origin.message.unwrap_or_default());
+        }
+        let mut lines = rows
+            .lines(&[1], &format!("{group} has no releases: `compose up`, `deploy` and `apply` make them"));
+        lines.extend(expiries.iter().map(|expiry| expiry_line(expiry, now)));
+        lines
+    })
+}
+
+/// Returns a group to a release, or only prints what that would change.
+pub async fn roll_back(
+    master: &MasterClient,
+    output: Output,
+    group: &str,
+    release: Option<String>,
+    only_plans: bool,
+) -> anyhow::Result<Option<AcceptedChange>> {
+    let to =
+        |release: Option<String>| release.map(|it| format!("&to={}", url_segment(&it))).unwrap_or_default();
+    // A release describes the whole group, so it supersedes any deployment of it.
+    let path = format!(
+        "/v1/plan/rollback/{}?force=true{}",
+        url_segment(group.trim_matches('/')),
+        to(release.clone())
+    );
+    let planned = match master.call::<Value>(Method::POST, &path, None).await {
+        // Masters of 0.5 have no plan. The rollback itself says if a release is missing.
+        Err(error) if error.has_status(StatusCode::NOT_FOUND) && !only_plans => json!({}),
+        planned => planned?,
+    };
+    let ReleasePlan { release: number, effects, .. } = parse(&planned)?;
+    if only_plans {
+        terminal::print_error(&format!("{group} would roll back to release {}", text(number)));
+        Listing::of(output, planned, |plan| plan::lines(&plan))?.print()?;
+        print_effects(&effects, true);
+        return Ok(None);
+    }
+    let to = to(number.map(|number| number.to_string()).or(release));
+    let path = format!("{}?force=true{to}{}", releases_path(group), query(&ReleaseArgs::default(), None));
+    let GroupRollback { version, deployment_id, release, apps, removed } =
+        master.call(Method::POST, &path, None).await?;
+    terminal::print_error(&format!("{group} rolls back to release {release}; no data is rolled back"));
+    removed.iter().for_each(|app| terminal::print_error(&format!("{app} was added since, and is removed")));
+    print_effects(&effects, false);
+    let answer = DeploymentResult { version, deployment_id };
+    Ok(Some(AcceptedChange::of_many(&answer, group.to_owned(), apps, removed)))
+}
+
+/// Prints what changes besides the apps.
+pub fn print_effects(effects: &ReleaseEffects, only_plans: bool) {
+    let is = if only_plans { "would be" } else { "is" };
+    let lists = [
+        ("secret", &effects.created_secrets, "created"),
+        ("secret", &effects.changed_secrets, "changed"),
+        ("image", &effects.changed_images, "replaced"),
+        ("job", &effects.changed_jobs, "changed"),
+        ("job", &effects.removed_jobs, "removed"),
+        ("route", &effects.added_routes, "added"),
+        ("route", &effects.removed_routes, "removed"),
+        (
+            "password of",
+            &effects.kept_passwords,
+            "kept, although that release had none; --override-protection removes it",
+        ),
+    ];
+    for (kind, names, what) in lists {
+        names.iter().for_each(|name| terminal::print_error(&format!("the {kind} {name} {is} {what}")));
+    }
+}
