@@ -191,7 +191,7 @@ pub async fn trust(url: &str, fingerprint: KeyId) -> anyhow::Result<()> {
     let file = settings_file(USER_CA).context("neither HOME nor XDG_CONFIG_HOME is set")?;
     let before = trusted_masters(Some(&file)).map(|trusted| trusted.roots).unwrap_or_default();
     save(&file, authority).with_context(|| format!("cannot write {}", file.display()))?;
-    terminal::print(&format!("{}: clusterctl trusts the masters of {fingerprint} now", file.display()));
+    terminal::print(&format!("{}: this client trusts the masters of {fingerprint} now", file.display()));
     if before.iter().any(|root| root[..] != authority[..]) {
         terminal::print(
             "the CA that was in this file is no longer trusted; for several clusters, keep a copy of each and use --ca, or contexts",

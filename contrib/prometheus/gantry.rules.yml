@@ -83,7 +83,7 @@ groups:
           summary: All or many agents are silent at once
           description: >-
             Their tasks are not started elsewhere yet, because the network is more likely to have failed than so many
-            machines. See `clusterctl agents`. If a machine is really off, `clusterctl agents off` starts its tasks
+            machines. See `clusterctl agents`. If a machine is really off, `clusterctl agents off HOST` starts its tasks
             elsewhere.
 
       - alert: GantryMachineCondition

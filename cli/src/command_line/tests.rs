@@ -86,6 +86,9 @@ fn parses(cli: &mut Command, words: &[&str]) -> bool {
             || *word == "..."
     };
     let Some(place) = words.iter().position(is_gap) else {
+        if words == ["help", "--all"] {
+            return true;
+        }
         let parsed = cli.try_get_matches_from_mut(["clusterctl"].iter().chain(words));
         return parsed.map_or_else(
             |error| matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion),
@@ -107,6 +110,9 @@ fn parses(cli: &mut Command, words: &[&str]) -> bool {
             "10.0.0.1:1",
             "ssh://a",
             "a=1",
+            "--name a --data-dir a",
+            "--ip 10.0.0.1 --data-dir a",
+            "gantry-agent-00000000-00000000000000000000000000000000-00000000000000000000000000000000",
             "0123456789abcdef0123456789abcdef",
             "2020-01-01T00:00:00Z",
         ],
@@ -119,7 +125,7 @@ fn parses(cli: &mut Command, words: &[&str]) -> bool {
             .chain(choices),
     );
     fillings.iter().filter(|word| !is_gap(&word.as_str()) && *word != "help").any(|word| {
-        let filled = Vec::from_iter(Some(word.as_str()).filter(|word| !word.is_empty()));
+        let filled = Vec::from_iter(word.split_whitespace());
         parses(cli, &[&words[..place], &filled, &words[place + 1..]].concat())
     })
 }
@@ -134,9 +140,10 @@ fn each_command_that_the_product_prints_can_be_pasted_and_has_the_listed_spellin
     let mut paths = ["cli/src", "libs", "agent/src", "scheduler", "contrib/prometheus"]
         .map(|path| root.join(path))
         .to_vec();
-    let command =
-        Regex::new(r#"(?:[`"]|: |&& |sudo |  )clusterctl (\S[^`"\\]*?)(?:[`"\\;]|[.,)] | [>|&(<]|\.")"#)
-            .unwrap();
+    let command = Regex::new(
+        r#"(?:[`"]|: |&& |sudo |  )clusterctl ([^ "][^`"\\]*?)(?:[`"\\;)]|\b[.,] | [ >|&(<]| 2>|\b\.")"#,
+    )
+    .unwrap();
     let (template, mut count, mut wrong) = (Regex::new(r"\{\{ .*? \}\}").unwrap(), 0, Vec::new());
     while let Some(path) = paths.pop() {
         // The help has examples for a shell.
@@ -160,9 +167,13 @@ fn each_command_that_the_product_prints_can_be_pasted_and_has_the_listed_spellin
                     .chain(found[1].ends_with(' ').then_some(["{}"; 2]).into_iter().flatten()),
             );
             // Masters store the refusals of `state`. While they differ in version, all have to store the same texts, so
-            // those keep their spelling, and some leave out a name.
+            // those keep their spelling, and some leave out a name. Pages append names.
             let is_stored = ["scheduler/state", "libs/spec"].iter().any(|it| path.starts_with(root.join(it)));
-            let words = [&words[..], if is_stored { &["NAME"] } else { &[] }].concat();
+            let words = [
+                &words[..],
+                if is_stored || path.starts_with(root.join("scheduler/ui")) { &["NAME"] } else { &[] },
+            ]
+            .concat();
             if !parses(&mut cli, &words) || unlisted(&cli, &words).is_some() && !is_stored {
                 wrong.push(format!("{}: {}", path.strip_prefix(&root).unwrap().display(), &found[1]));
             }

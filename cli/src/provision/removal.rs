@@ -143,7 +143,7 @@ impl<'a> Removal<'a> {
         let ForecastList { forecasts } = match forecast {
             Err(error) if has_status(&error, StatusCode::NOT_FOUND) => {
                 bail!(
-                    "these masters are older than 0.6: use `clusterctl agents remove` and `clusterctl masters remove`"
+                    "these masters are older than 0.6: use `clusterctl agents remove HOST` and `clusterctl masters remove NAME`"
                 )
             }
             forecast => forecast?,

@@ -18,22 +18,21 @@ use crate::args::{CollectArgs, LogFile};
 use crate::host::shell::quote;
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::verbs::jobs::run_output::FollowedRun;
 
 /// Number of downloads at once.
 pub const DOWNLOADS_MAX: usize = 4;
 
 /// Fetches each path from the last task of each instance, and says what it has done. Returns whether nothing has failed, and at
 /// least one instance has each path: often only the first one writes the result.
-pub async fn collect(master: &MasterClient, args: &CollectArgs, run: &FollowedRun) -> bool {
-    if args.collect.is_empty() || run.last_tasks.is_empty() {
+pub async fn collect(master: &MasterClient, args: &CollectArgs, last_tasks: &[LogTask]) -> bool {
+    if args.collect.is_empty() || last_tasks.is_empty() {
         return true;
     }
     let root = args.collect_to.as_deref().unwrap_or(Path::new("."));
-    let mut collection = Collection::new(master, root, run.last_tasks.len() > 1);
+    let mut collection = Collection::new(master, root, last_tasks.len() > 1);
     let mut is_complete = true;
     for path in &args.collect {
-        is_complete &= collection.fetch_and_report(&run.last_tasks, path).await > 0;
+        is_complete &= collection.fetch_and_report(last_tasks, path).await > 0;
     }
     is_complete && !collection.has_failed
 }

@@ -21,7 +21,7 @@ use client::MasterClient;
 use self::access::{login, tokens};
 use self::apps::{deployments, status};
 use self::changes::{apply, deploy};
-use self::cluster::{agents, backup, ca, events, log_shipping, masters, network, quotas, volumes};
+use self::cluster::{agents, backup, ca, events, images, log_shipping, masters, network, quotas, volumes};
 use self::routes::pages;
 use self::tasks::top;
 use crate::args::notify::NotifyVerb;
@@ -265,12 +265,9 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Volumes { verb: None, list } => {
             show(output, list.watch, async || volumes::list(master, output).await).await?;
         }
-        Verb::Images { verb: Some(verb), .. } => {
-            crate::verbs::cluster::images::run(master, output, verb).await?
-        }
+        Verb::Images { verb: Some(verb), .. } => images::run(master, output, verb).await?,
         Verb::Images { verb: None, list } => {
-            show(output, list.watch, async || crate::verbs::cluster::images::list(master, output).await)
-                .await?;
+            show(output, list.watch, async || images::list(master, output).await).await?;
         }
         Verb::Backups { verb } => cluster::backups::run(master, output, verb).await?,
         Verb::Backup(args) => backup::run(master, output, args).await?,

@@ -533,8 +533,16 @@ fn events_are_redirected() {
     assert_eq!(run.out, "{\"eventType\":\"a\"}\n");
 }
 
-pub fn log_end() -> String {
-    String::from_utf8(LogFrame::End.encode()).unwrap()
+/// Returns the task of an attempt of `worker-0`, as the masters describe it.
+fn attempt(number: u32, agent: &str, ended_at: Option<&str>) -> serde_json::Value {
+    let status = if ended_at.is_some() { "TASK_FAILED" } else { "TASK_RUNNING" };
+    json!({"id": format!("a_20200101120000ab1c2.instance-0f4a3c5e-0000-0000-0000-000000000000._app.{number}"),
+        "agentId": agent, "host": agent, "instance": "worker-0", "status": status, "completedAt": ended_at})
+}
+
+/// Returns a frame of a log whose positions count bytes. All of them are below 128, so that it is text.
+fn frame(position: u64, data: &str) -> String {
+    String::from_utf8(LogFrame::Data { position, data: data.into() }.encode()).unwrap()
 }
 
 #[test]

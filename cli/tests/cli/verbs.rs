@@ -121,7 +121,8 @@ fn a_release_that_dies_after_a_second_keeps_the_good_tasks() {
         tasks.iter().all(|task| left.contains(task))
     };
 
-    let why = ["the release of /t/web is stopped", "status 1", "stderr: cannot reach db", "--retry"];
+    let why =
+        ["the release of /t/web is stopped", "status 1", "stderr: cannot reach db", "deployments retry"];
     deploy(&cluster, &[], &web(bad, "")).expect_exit(1, &[], &why);
     assert!(all_stay());
     cluster.run(&["deployments"], "").expect_exit(0, &["a new task failed on"], &[]);

@@ -67,9 +67,9 @@ fn the_commands_that_pages_show_are_valid() {
         "jobs",
         "agents",
         "masters",
-        "secret",
-        "quota",
-        "token",
+        "secrets",
+        "quotas",
+        "tokens",
         "network",
     ] {
         let command = format!("clusterctl {verb} ");

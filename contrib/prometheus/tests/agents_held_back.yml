@@ -20,7 +20,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: "All or many agents are silent at once"
-              description: "Their tasks are not started elsewhere yet, because the network is more likely to have failed than so many machines. See `clusterctl agents`. If a machine is really off, `clusterctl agents off` starts its tasks elsewhere."
+              description: "Their tasks are not started elsewhere yet, because the network is more likely to have failed than so many machines. See `clusterctl agents`. If a machine is really off, `clusterctl agents off HOST` starts its tasks elsewhere."
   - name: All agents are cut off. The cause is named before the alerts for each agent.
     interval: 15s
     input_series:

@@ -29,10 +29,10 @@ pub enum IdentityError {
     #[error("the key of the CA cannot be opened: it was encrypted with another cluster key")]
     WrongClusterKey,
     /// The text is not a join token.
-    #[error("this is no join token: copy it whole, as `clusterctl tokens create` has printed it")]
+    #[error("this is no join token: copy it whole, as `clusterctl tokens create ROLE` has printed it")]
     Token,
     /// The text is not an access token.
-    #[error("this is no access token: copy it whole, as `clusterctl tokens create` has printed it")]
+    #[error("this is no access token: copy it whole, as `clusterctl tokens create ROLE` has printed it")]
     AccessToken,
 }
 

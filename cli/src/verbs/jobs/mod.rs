@@ -268,6 +268,8 @@ pub async fn stop(master: &MasterClient, output: Output, id: &str) -> anyhow::Re
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::shared::jobs::not_run_text;
     use crate::shared::testing::typed;

@@ -322,7 +322,7 @@ async fn run_to_end(
     // Tasks say at their end what they have saved, for example.
     let ending = async {
         if let Ok(Ok(ended)) = tokio::time::timeout(LAST_OUTPUT_MAX, following).await {
-            collect::collect(master, &args.results, &ended).await;
+            collect::collect(master, &args.results, &ended.last_tasks).await;
         }
     };
     tokio::select! {
@@ -342,7 +342,7 @@ async fn finish(
 ) -> anyhow::Result<ExitCode> {
     let is_collected = tokio::select! {
         biased;
-        is_collected = collect::collect(master, &args.results, followed) => is_collected,
+        is_collected = collect::collect(master, &args.results, &followed.last_tasks) => is_collected,
         signal = interrupts.received() => {
             terminal::print_error("interrupted; not all results were collected");
             return Err(signal.into());

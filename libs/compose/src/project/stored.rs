@@ -41,7 +41,7 @@ impl LocalDifferences {
         let overridden = listed(self.overridden)
             .map(|names| format!("the cluster's variables win over your values of {names}"));
         let only_local = listed(self.only_local).map(|names| {
-            format!("the cluster has no value for {names}, so your local files decide; `clusterctl compose env set` stores one")
+            format!("the cluster has no value for {names}, so your local files decide; `clusterctl compose env set NAME=VALUE` stores one")
         });
         overridden.into_iter().chain(only_local)
     }

@@ -71,7 +71,7 @@ fn job(id: &str) -> Value {
 
 impl TestMaster {
     /// Starts a leader with one agent and these jobs.
-    async fn with_jobs(jobs: &[Value]) -> Self {
+    pub(super) async fn with_jobs(jobs: &[Value]) -> Self {
         let master = Self::new(1).await;
         for job in jobs {
             master.post("/v1/jobs", job.clone()).await.expect(201);
@@ -80,7 +80,7 @@ impl TestMaster {
     }
 
     /// Begins the next attempt of the only active run.
-    async fn place_run(&mut self) -> base::ids::TaskId {
+    pub(super) async fn place_run(&mut self) -> base::ids::TaskId {
         self.place_run_in(TaskState::Running).await
     }
 

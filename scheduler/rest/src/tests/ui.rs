@@ -669,9 +669,17 @@ async fn a_log_that_finds_room_later_begins_with_its_last_lines() {
         next_frame(&mut stream).await;
         logs.push(master.next_log().await);
     }
-    logs[0].2.send(Ok(LogFrame::End.encode())).await.unwrap();
-    let (_, request, _parts) = master.next_log().await;
-    assert!(logs.iter().all(|(_, other, _)| other.task != request.task));
+    tokio::spawn(stream.count());
+    logs[0].2.send(Err(StreamError::NotFound("it is gone".to_owned()))).await.unwrap();
+    for (_, _, parts) in &logs[1..] {
+        parts.send(Ok(LogFrame::End.encode())).await.unwrap();
+    }
+    let mut followed = Vec::new();
+    while followed.len() < ui::LOG_TASKS_MAX {
+        followed.push(master.next_log().await);
+    }
+    let (_, request, _) =
+        followed.iter().find(|new| logs.iter().all(|old| old.1.task != new.1.task)).unwrap();
     assert_eq!(request.tail_lines, Some(200));
 }
 

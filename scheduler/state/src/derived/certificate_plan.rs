@@ -100,7 +100,9 @@ pub enum CertificateWarning {
     #[error("the certificate expires soon")]
     ExpiresSoon,
     /// A public name has a certificate of the local CA.
-    #[error("browsers do not trust the local CA: `clusterctl acme enable` gets a public certificate")]
+    #[error(
+        "browsers do not trust the local CA: `clusterctl acme enable --email ADDRESS` gets a public certificate"
+    )]
     AcmeOff,
     /// HTTP-01 cannot prove a wildcard.
     #[error(

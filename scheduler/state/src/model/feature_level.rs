@@ -23,7 +23,7 @@ pub struct FeatureLevel(u8);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "feature level {0} is that of a development build before 0.3.0, which this version does not support: upgrade all masters to \
-     0.3.0 first. If their data is still refused, run `clusterctl backup` with 0.3.0, and `clusterctl restore` with this version"
+     0.3.0 first. If their data is still refused, run `clusterctl backup FILE` with 0.3.0, and restore that with this version"
 )]
 pub struct UnreleasedLevel(FeatureLevel);
 

@@ -43,7 +43,7 @@ impl SignInPage<'_> {
                             }
                             p.quiet {
                                 "An administrator creates tokens on the Tokens page, or with "
-                                code { "clusterctl tokens create" } "."
+                                code { "clusterctl tokens create ROLE" } "."
                             }
                             @if self.has_token {
                                 form method="post" action="/ui/sign-out" { button { "Forget the saved token" } }

@@ -106,13 +106,14 @@ fn details(state: &State, run: &RunId) -> ApiResult<RunDetails> {
     run_details(state, run, FieldSet::Extended)
 }
 
-fn apps<'s>(state: &'s State, subject: &Subject) -> ApiResult<Vec<&'s Arc<AppEntry>>> {
-    match subject {
+fn apps<'s>(state: &'s State, query: &LogQuery) -> ApiResult<Vec<&'s Arc<AppEntry>>> {
+    match &query.subject {
         Subject::App(id) => Ok(vec![app_or_404(state, id)?]),
         Subject::Group { id, visible, only } if state.has_group(id.as_str()) => {
             let is_wanted =
                 |id: &str| visible.contains(id) && (only.is_empty() || only.iter().any(|it| it == id));
-            Ok(state.apps_below(id.as_str()).filter(|entry| is_wanted(entry.app.id.as_str())).collect())
+            let apps = state.apps_below(id.as_str()).filter(|entry| is_wanted(entry.app.id.as_str()));
+            Ok(apps.take(if query.is_page { query.tasks_max } else { usize::MAX }).collect())
         }
         Subject::Group { id, .. } => Err(ApiError::not_found(format!("The group {id} does not exist"))),
         Subject::Task(..) | Subject::Run(_) => Ok(Vec::new()),
@@ -149,8 +150,8 @@ impl Selection {
                 }
                 found.notes.retain(|_| !query.follows && !query.is_previous);
             }
-            subject @ (Subject::App(_) | Subject::Group { .. }) => {
-                let apps = apps(state, subject)?;
+            Subject::App(_) | Subject::Group { .. } => {
+                let apps = apps(state, query)?;
                 apps.iter().for_each(|entry| found.add_app(state, latest, query, entry, now));
                 if found.sources.is_empty() && !query.is_previous {
                     found.notes.push(without_tasks(state, query, &apps)?);
@@ -173,7 +174,7 @@ impl Selection {
 
     /// Returns the tasks that have started or failed, and are not `known`.
     pub fn next(state: &State, query: &LogQuery, known: &BTreeSet<TaskId>) -> Self {
-        let apps = apps(state, &query.subject);
+        let apps = apps(state, query);
         let awaits_apps = matches!(query.subject, Subject::Group { .. }) && !query.is_page;
         let mut found = Self {
             is_over: !apps.as_ref().is_ok_and(|apps| awaits_apps || !apps.is_empty()),
