@@ -135,6 +135,11 @@ async function waitForMigration(page) {
 async function loseDatabase(page) {
   const { tasks: [{ host }] } = await rest('GET', '/v2/apps/wiki/db/tasks');
   const pid = options.agentPids[host === 'agent-1' ? 0 : 1];
+  // A backup that is newer than the mirror would be offered instead.
+  const begun = Date.now();
+  const volume = async () => (await rest('GET', '/v1/volumes')).volumes.find(({ owner }) => owner === '/wiki/db');
+  await rest('PUT', `/v1/volumes/${(await volume()).taskId}/mirror?everySeconds=10`);
+  await until('a new snapshot', async () => Date.parse((await volume()).mirror.takenAt) > begun);
   process.kill(pid, 'SIGSTOP');
   try {
     await page.locator('.problems > li', { hasText: `agent ${host}` }).getByRole('link', { name: 'app /wiki/db' }).waitFor();

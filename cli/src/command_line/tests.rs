@@ -126,7 +126,10 @@ fn parses(cli: &mut Command, words: &[&str]) -> bool {
     );
     fillings.iter().filter(|word| !is_gap(&word.as_str()) && *word != "help").any(|word| {
         let filled = Vec::from_iter(word.split_whitespace());
-        parses(cli, &[&words[..place], &filled, &words[place + 1..]].concat())
+        let begun = cli.try_get_matches_from_mut(["clusterctl"].iter().chain(&words[..place]).chain(&filled));
+        let hopeless = [ErrorKind::ValueValidation, ErrorKind::InvalidValue, ErrorKind::UnknownArgument];
+        !begun.is_err_and(|error| hopeless.contains(&error.kind()))
+            && parses(cli, &[&words[..place], &filled, &words[place + 1..]].concat())
     })
 }
 
@@ -141,7 +144,7 @@ fn each_command_that_the_product_prints_can_be_pasted_and_has_the_listed_spellin
         .map(|path| root.join(path))
         .to_vec();
     let command = Regex::new(
-        r#"(?:[`"]|: |&& |sudo |  )clusterctl ([^ "][^`"\\]*?)(?:[`"\\;)]|\b[.,] | [ >|&(<]| 2>|\b\.")"#,
+        r#"(?:[`"]|: |&& |sudo |  )clusterctl ([^ "][^`"\\]*?)(?:[`"\\;)]|[.,] [^(]| [ >|&(<]| 2>|\b\.")"#,
     )
     .unwrap();
     let (template, mut count, mut wrong) = (Regex::new(r"\{\{ .*? \}\}").unwrap(), 0, Vec::new());

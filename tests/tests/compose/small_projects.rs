@@ -156,7 +156,7 @@ fn a_refused_project_changes_nothing_and_says_how_to_get_it_accepted() -> anyhow
         };
         succeeding(&mut command("policy set / --strict"))?;
         let refusal = failing(&mut command("compose up"))?;
-        let allowing = "policy set /shop --docker-parameter cap-add --host-path '/srv/b' --privileged yes";
+        let allowing = "policies set /shop --docker-parameter cap-add --host-path '/srv/b' --privileged yes";
         for part in ["compose.yaml:2: services.a: ", "compose.yaml:3: services.b: ", allowing] {
             assert!(refusal.contains(part), "{part} is missing in {refusal}");
         }

@@ -55,7 +55,9 @@ fn each_code_block_is_run_or_says_why_not() -> anyhow::Result<()> {
 #[test]
 fn the_shell_changes_no_document_in_a_command() -> anyhow::Result<()> {
     for (name, text) in documents()? {
-        let changed = text.lines().find(|line| line.contains("<<") && !line.contains("<<'"));
+        // `<<:` is YAML's.
+        let changed =
+            text.lines().find(|line| line.replace("<<:", "").contains("<<") && !line.contains("<<'"));
         ensure!(changed.is_none(), "{name}: write <<'END' in {changed:?}");
     }
     Ok(())

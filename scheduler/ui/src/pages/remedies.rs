@@ -101,7 +101,8 @@ fn of_mirror(context: &PageContext<'_>, reason: &MirrorProblem) -> Option<Markup
         },
         _ => return None,
     };
-    let claim = context.state.volumes.values().find(|claim| short_task(&claim.task) == *volume)?;
+    let mut claims = context.state.volumes.values().filter(|claim| short_task(&claim.task) == *volume);
+    let claim = claims.next().filter(|_| claims.next().is_none())?;
     let (action, taken_at) = failover(context, claim, !matches!(reason, Missing(_)))?;
     Some(
         html! { (action.main().render(context.principal)) span { "You lose the last " (age(taken_at, context.now)) " of writes." } },

@@ -128,7 +128,7 @@ fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
         html! { a href={ "/ui/agent/" (segment(&volume.agent_id)) } { (volume.host) } },
         html! { @if volume.shared_by.is_none() { (memory(volume.size)) } },
         html! { @if let Some(bytes) = volume.used_bytes { (memory_of_bytes(bytes)) } },
-        state_of(volume),
+        state_of(context, volume),
         mirror_of(context, volume),
         actions(
             context.principal,
@@ -144,14 +144,14 @@ fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
     TableRow { key: task_id.clone(), cells }
 }
 
-fn state_of(volume: &VolumeInfo) -> Markup {
+fn state_of(context: &PageContext<'_>, volume: &VolumeInfo) -> Markup {
     let color = match &*volume.state {
         "used" => "green",
         "lost" => "red",
         _ => "orange",
     };
     html! {
-        (badge(color, &volume.state))
+        @if volume.state == "used" && is_away(context, volume) { (badge("red", "unavailable")) } @else { (badge(color, &volume.state)) }
         @if let Some(transfer) = &volume.transfer {
             p {
                 (&*transfer.kind) @if let Some(host) = &transfer.to { " to " (host) }

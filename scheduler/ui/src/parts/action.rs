@@ -156,7 +156,7 @@ impl Action {
                     summary.button.refused { (self.label) }
                     p.sheet { "Permission denied: " (reason) "." }
                 } @else {
-                    summary.button.danger[is_removal].primary[self.is_main] { (self.label) }
+                    summary.button.danger[is_removal && !self.is_main].primary[self.is_main] { (self.label) }
                     form.sheet data-method=(self.method) data-url=(self.url) data-command=(self.command)
                         data-body=[self.body.as_ref()] data-question=[self.question_url.as_ref()] {
                         p { (self.effect) }

@@ -163,6 +163,8 @@ impl Output {
         if told != reason {
             self.send(StreamFrame::Interrupted(reason.clone())).await;
         }
+        // Someone who follows logs during an outage must not wait for this one.
+        self.history.take_if(|_| self.response.query.follows);
         self.interruption = Some((since, reason));
         sleep(RETRY_PAUSE).await;
         Ok(())
