@@ -475,7 +475,7 @@ mod tests {
         ] {
             let named = user(json!({ "user": name }), Policy::strict(), true);
             assert_eq!(named.is_ok(), is_allowed, "{named:?}");
-            let way_out = |message: &String| message.contains("clusterctl policies set /shop --root yes");
+            let way_out = |message: &String| message.contains(" set /shop --root yes`");
             assert!(named.as_ref().err().is_none_or(way_out), "{named:?}");
         }
     }
