@@ -112,9 +112,17 @@ fn masters_of_an_earlier_release_send_each_output_by_itself() {
         "GET /v2/apps/web" => {
             ok(json!({"app": {"tasks": [{"id": "t", "slaveId": "S1", "state": "TASK_RUNNING"}]}}))
         }
-        line if line.starts_with("GET /v1/logs/t?") && line.contains("tail=3") => ok("line\nend"),
+        line if line.starts_with("GET /v1/logs/t?") => {
+            match (line.contains("file=stdout"), line.split_once("timestamps=").unwrap().1) {
+                (true, "true&tail=3") => ok("@1Z old\n@3Z line\n@5Z end".replace('@', "2020-01-01T00:00:0")),
+                (false, "true&tail=3") => ok("@2Z old\n@4Z error\n".replace('@', "2020-01-01T00:00:0")),
+                (true, "false&tail=2") => ok("line\nend"),
+                (false, "false&tail=1") => ok("error\n"),
+                _ => ok("other lines\n"),
+            }
+        }
         _ => response("404 Not Found", "", r#"{"message":"unknown"}"#),
     });
     let run = CommandResult::without_cluster(&["logs", "/web", "-n", "3", "--master", &master.base]);
-    assert_eq!(run.expect_exit(0, &[], &["line"]).out, "line\nend");
+    assert_eq!(run.expect_exit(0, &[], &["error"]).out, "line\nend");
 }

@@ -5,6 +5,7 @@ use api::{AppsBelow, ListedApp, OneApp};
 use client::{MasterClient, app_path};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
+use spec::streams::log_time::parse_line_time;
 
 use super::log_lines::{LineFormat, is_error, print_note, take_lines, write_all};
 use super::log_tasks::{LogTask, TASKS_MAX, last_failed_task, locate, log_path, started_tasks, tasks_of_run};
@@ -70,6 +71,17 @@ pub(super) async fn print(
         .try_for_each(|printed| printed.map(drop))
 }
 
+/// Returns the output that each of a task's last lines is in, since `--tail` counts both together.
+async fn last_outputs(master: &MasterClient, task: &LogTask, lines: u32) -> Option<Vec<LogFile>> {
+    let mut timed = Vec::new();
+    for file in LogFile::ALL {
+        let text = master.text_now(&format!("{}&timestamps=true&tail={lines}", log_path(task, file))).await?;
+        timed.extend(text.lines().map(|line| (parse_line_time(line.as_bytes()).map(|(time, _)| time), file)));
+    }
+    timed.sort_by_key(|(time, _)| *time);
+    Some(timed.into_iter().rev().take(lines as usize).map(|(_, file)| file).collect())
+}
+
 /// `is_one_stream`: standard error goes to standard output, too.
 pub async fn print_task(
     master: &MasterClient,
@@ -80,10 +92,22 @@ pub async fn print_task(
     is_one_stream: bool,
 ) -> anyhow::Result<PrintedAmount> {
     let amount = std::cell::Cell::new(PrintedAmount::default());
+    let mut last = None;
+    if let (Some(lines @ 1..), None) = (args.tail, args.file) {
+        last = last_outputs(master, task, lines).await;
+        if last.is_none() {
+            print_note(format!(
+                "--tail counts each output of {} separately, since their times are not known",
+                task.id
+            ))
+            .await;
+        }
+    }
     let print = async |file: LogFile| {
         let mut path =
             format!("{}&follow={}&timestamps={}", log_path(task, file), args.follow, args.timestamps);
-        path.extend(args.tail.map(|tail| format!("&tail={tail}")));
+        let own = last.as_ref().map(|last| last.iter().filter(|it| **it == file).count() as u32);
+        path.extend(own.or(args.tail).map(|tail| format!("&tail={tail}")));
         path.extend(args.since.as_ref().map(|since| format!("&since={since}")));
         let file = if is_one_stream && output == Output::Table { LogFile::Stdout } else { file };
         let format = name

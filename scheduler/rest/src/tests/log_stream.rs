@@ -162,3 +162,21 @@ async fn a_run_has_its_earlier_attempts_and_does_not_wait_for_a_lost_agent() {
         "{text}"
     );
 }
+
+#[tokio::test]
+async fn the_previous_output_of_a_run_is_that_of_an_attempt_that_has_run() {
+    let run = json!({"cmd": "true", "cpus": 0.1, "mem": 32, "disk": 0, "restart": {"policy": "ON_FAILURE"}});
+    let mut master = TestMaster::with_jobs(&[json!({"id": "a", "run": run})]).await;
+    master.post("/v1/jobs/a/runs", json!({})).await.expect(201);
+    for _ in 0..2 {
+        let task = master.place_run().await;
+        master.report(&task, TaskState::Failed).await;
+    }
+    let query = format!("run={}&file=stdout&previous=true", master.place_run().await.run().unwrap());
+    let agent = |request: OpenLog| match request.task.incarnation {
+        1 => log("@1Z first"),
+        _ => vec![Err(StreamError::NotFound(String::new()))],
+    };
+    let text = read(&mut master, &query, agent).await;
+    assert!(text.contains("this is the output of task 1") && text.ends_with("@1Z first<9>"), "{text}");
+}

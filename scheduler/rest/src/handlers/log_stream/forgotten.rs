@@ -106,9 +106,17 @@ impl Search<'_> {
     /// Instances usually start again on the same agent, so that one is asked first.
     async fn before(&self, latest: &Source, asks_all: bool) -> Option<Source> {
         let depth = if latest.task.run().is_some() { EARLIER_TASKS_MAX } else { 1 };
+        let mut without_log = None;
         for task in std::iter::successors(task_before(&latest.task), task_before).take(depth) {
             let known = Source::find(self.state, &self.response.query, &task);
             let mut source = Source { instance: latest.instance.clone(), has_tail: latest.has_tail, ..known };
+            if let Some(agent) = source.agent.clone().filter(|_| depth > 1)
+                && logs::agent_of(self.state, &task, Some(agent.as_str())).is_ok()
+                && self.ask(agent, &source).await.is_none()
+            {
+                without_log.get_or_insert(source);
+                continue;
+            }
             if let (None, Some(agent)) = (&source.agent, &latest.agent) {
                 source.agent = self.ask(agent.clone(), &source).await;
             }
@@ -119,7 +127,8 @@ impl Search<'_> {
                 return Some(source);
             }
         }
-        None
+        // Reading it says why it has no log.
+        without_log
     }
 
     async fn among_all(&self, source: &Source) -> Option<AgentId> {
