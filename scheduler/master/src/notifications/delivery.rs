@@ -117,11 +117,17 @@ async fn attempt(cluster: &MasterContext, channel: &Channel, message: &Message) 
     let url =
         key.open(URL_PURPOSE, &channel.sealed_url).ok_or("its URL was encrypted with another cluster key")?;
     let url = String::from_utf8(url)?;
-    let api_host = cluster.state().certificates.ingress.api_host.clone();
+    let state = cluster.state();
+    let api_host = state.certificates.ingress.api_host.clone();
+    let label = cluster.options.label.as_ref().map(|label| &*label.text);
+    let place = api_host.as_deref().or(state.masters.values().map(|master| &*master.info.name).min());
+    let unlabelled = format!("Gantry on {}", place.unwrap_or("an unnamed cluster"));
+    drop(state);
     let envelope = Envelope {
         message,
         channel,
-        cluster: cluster.options.label.as_ref().map_or("Gantry", |label| &label.text),
+        cluster: label.unwrap_or("Gantry"),
+        sender: label.unwrap_or(&unlabelled),
         master_url: &api_host
             .as_ref()
             .map_or_else(|| cluster.options.advertised_url(), |host| format!("https://{host}")),

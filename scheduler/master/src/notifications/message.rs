@@ -37,7 +37,10 @@ impl Message {
 pub(super) struct Envelope<'a> {
     pub message: &'a Message,
     pub channel: &'a Channel,
+    /// For programs, which may tell alerts apart by it.
     pub cluster: &'a str,
+    /// Names the cluster for people, even if it has no label.
+    pub sender: &'a str,
     pub master_url: &'a str,
     /// Whether that address is only on the cluster's network.
     pub is_url_inner: bool,
@@ -96,11 +99,7 @@ impl Envelope<'_> {
             }
             NewsKind::Test => format!("test of the channel {subject}"),
         });
-        fired
-            .chain(resolved)
-            .chain(news)
-            .map(|line| one_line(&format!("[{}] {line}", self.cluster)))
-            .collect()
+        fired.chain(resolved).chain(news).map(|line| one_line(&format!("[{}] {line}", self.sender))).collect()
     }
 
     /// Returns a title for a header. It has no `=`, with which an encoded word (RFC 2047) could hide other characters.

@@ -31,9 +31,16 @@ fn the_news_of_a_failover_has_the_lost_period() {
     notifier.announce_failover("/shop/data".to_owned(), Some(period));
     let message = &Message { news: vec![inbox.try_recv().unwrap()], ..Message::default() };
     let channel = &Channel::default();
-    let text =
-        Envelope { message, channel, cluster: "c", master_url: "", is_url_inner: false, now: period[1] }
-            .text(1000, str::to_owned);
+    let text = Envelope {
+        message,
+        channel,
+        cluster: "c",
+        sender: "c",
+        master_url: "",
+        is_url_inner: false,
+        now: period[1],
+    }
+    .text(1000, str::to_owned);
     let expected =
         format!("/shop/data has failed over to its mirror. Writes between {} and {}", period[0], period[1]);
     assert!(text.contains(&expected), "{text}");
@@ -93,7 +100,7 @@ proptest! {
         message.changes.fired = vec![alert; count];
         let build = |kind| {
             let channel = &Channel { kind, ..Channel::default() };
-            let envelope = Envelope { message: &message, channel, cluster: "c", master_url: "https://m", is_url_inner: false, now: Timestamp::default() };
+            let envelope = Envelope { message: &message, channel, cluster: "c", sender: "c", master_url: "https://m", is_url_inner: false, now: Timestamp::default() };
             request("https://example.com/a", envelope, "").unwrap()
         };
         for (kind, key, limit, forbidden) in [
