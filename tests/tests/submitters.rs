@@ -63,7 +63,7 @@ fn runs_have_the_user_of_their_token_or_group_and_are_listed_and_charged() -> an
     assert_eq!(lab.ok(&bob, "run --name=vision -- id -u")?, of_group);
     let mounting = "run --volume=/usr:in:ro -- test -d in/bin";
     let said = lab.expect(&bob, mounting, 1)?;
-    ensure!(said.contains("policy set /vision --host-path"), "{said}");
+    ensure!(said.contains("policies set /vision --host-path"), "{said}");
     lab.ok("", "policy set /vision --host-path=/usr")?;
     lab.ok(&bob, mounting)?;
     assert_ne!(lab.ok(&eve, "run -- id -u")?, of_group);

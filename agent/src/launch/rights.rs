@@ -60,7 +60,8 @@ pub(crate) fn apply(
     violations.extend(rights.policy.changed_mounts(&request.app));
     violations.extend(rights.policy.many_log_files(&request.app));
     if let Some(violation) = violations.into_iter().next() {
-        return Err(RuntimeError::Unsupported(visible_message(&violation.message, &request.app)));
+        let message = spec::explain::spelling::respelt(&violation.message);
+        return Err(RuntimeError::Unsupported(visible_message(&message, &request.app)));
     }
     // Simulated tasks touch nothing of the machine.
     if request.runtime == RuntimeKind::Hollow {
@@ -475,7 +476,7 @@ mod tests {
         ] {
             let named = user(json!({ "user": name }), Policy::strict(), true);
             assert_eq!(named.is_ok(), is_allowed, "{named:?}");
-            let way_out = |message: &String| message.contains(" set /shop --root yes`");
+            let way_out = |message: &String| message.contains("`clusterctl policies set /shop --root yes`");
             assert!(named.as_ref().err().is_none_or(way_out), "{named:?}");
         }
     }

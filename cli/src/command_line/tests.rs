@@ -162,6 +162,9 @@ fn each_command_that_the_product_prints_can_be_pasted_and_has_the_listed_spellin
         // A text goes on in the next line after a backslash.
         let code =
             Vec::from_iter(lines.filter(|line| !line.starts_with("//"))).join("\n").replace("\\\n", "");
+        let is_stored =
+            ["scheduler/state", "libs/spec/src/policy"].iter().any(|it| path.starts_with(root.join(it)));
+        let code = if is_stored { spec::explain::spelling::respelt(&code) } else { code };
         for found in command.captures_iter(&template.replace_all(&code, "{}")) {
             // Markup goes on with a value after a space.
             let words = Vec::from_iter(
@@ -169,15 +172,12 @@ fn each_command_that_the_product_prints_can_be_pasted_and_has_the_listed_spellin
                     .split_whitespace()
                     .chain(found[1].ends_with(' ').then_some(["{}"; 2]).into_iter().flatten()),
             );
-            // Masters store the refusals of `state`. While they differ in version, all have to store the same texts, so
-            // those keep their spelling, and some leave out a name. Pages append names.
-            let is_stored = ["scheduler/state", "libs/spec"].iter().any(|it| path.starts_with(root.join(it)));
-            let words = [
-                &words[..],
-                if is_stored || path.starts_with(root.join("scheduler/ui")) { &["NAME"] } else { &[] },
-            ]
-            .concat();
-            if !parses(&mut cli, &words) || unlisted(&cli, &words).is_some() && !is_stored {
+            // Pages append names.
+            let words =
+                [&words[..], if path.starts_with(root.join("scheduler/ui")) { &["NAME"] } else { &[] }]
+                    .concat();
+            let is_for_0_3 = path.ends_with("feature_level.rs");
+            if !parses(&mut cli, &words) || unlisted(&cli, &words).is_some() && !is_for_0_3 {
                 wrong.push(format!("{}: {}", path.strip_prefix(&root).unwrap().display(), &found[1]));
             }
             count += 1;

@@ -356,8 +356,10 @@ fn an_agent_is_drained_when_no_task_is_left() {
         agent.scheduling = Scheduling::Draining { deadline: None };
     }
     let overview = page(&state, "/ui");
-    assert!(overview.contains(" is being drained, with 1 task left; <code>clusterctl agents resume a"));
-    assert!(overview.contains(" is drained; <code>clusterctl agents resume b"), "{overview}");
+    assert!(
+        overview.contains("Machine a is being drained, with 1 task left; <code>clusterctl agents resume a")
+    );
+    assert!(overview.contains("Machine b is drained; <code>clusterctl agents resume b"), "{overview}");
     assert!(page(&state, "/ui/agent/a").contains("draining</span> moving tasks to other agents"));
     assert!(page(&state, "/ui/agent/b").contains("drained</span> no tasks left"));
 }

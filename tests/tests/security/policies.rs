@@ -60,7 +60,7 @@ fn an_app_gets_no_rights_on_its_machine_by_any_field_or_route() -> anyhow::Resul
         rest::change(leader, "PATCH", "/v1/policies?strict=true", &json!({}))?;
         let refused = |method: &str, path: &str, body: &Value| {
             let (status, answer) = rest::call(follower, method, path, body)?;
-            let has_way_out = answer.to_string().contains("clusterctl policy set");
+            let has_way_out = answer.to_string().contains("clusterctl policies set");
             ensure!(status == 422 && has_way_out, "{method} {path} {body}: {status} {answer}");
             anyhow::Ok(())
         };

@@ -59,7 +59,7 @@ const REFUSALS: [(&str, &str); 15] = [
     ),
     (
         "Feature secrets is not enabled",
-        "the cluster has no secrets yet: `clusterctl secret put NAME` saves the first one. Where the cluster has no CA, \
+        "the cluster has no secrets yet: `clusterctl secrets put NAME` saves the first one. Where the cluster has no CA, \
          `clusterctl ca init` comes before that",
     ),
     (
@@ -102,7 +102,7 @@ pub fn of_other_kind(document: &Value) -> Option<&'static str> {
     }
     if document["run"].is_object() {
         return Some(
-            "This is a job. The web UI takes it under \"New job\", and so does `clusterctl jobs --save FILE`",
+            "This is a job. The web UI takes it under \"New job\", and so does `clusterctl jobs save FILE`",
         );
     }
     (document["apps"].is_array() || document["groups"].is_array()).then_some(
@@ -349,7 +349,7 @@ fn add_secret_hint(app: &Value, hints: &mut Vec<Hint>) {
     if !secrets.is_empty() {
         let text = format!(
             "an app names the secrets that it gets: write `\"secrets\": {{{}}}`, where `source` is the name in `clusterctl \
-             secret list`",
+             secrets list`",
             secrets.join(", ")
         );
         hints.push(Hint::new("", text));

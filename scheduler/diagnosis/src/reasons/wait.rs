@@ -234,9 +234,12 @@ fn others_text(count: usize) -> String {
 
 fn refusal_text(refusal: &RefusalReason) -> String {
     match refusal {
-        RefusalReason::Invalid(violations) => {
-            violations.list.iter().map(|violation| &*violation.message).collect::<Vec<_>>().join("; ")
-        }
+        RefusalReason::Invalid(violations) => violations
+            .list
+            .iter()
+            .map(|violation| spec::explain::spelling::respelt(&violation.message))
+            .collect::<Vec<_>>()
+            .join("; "),
         other => other.to_string(),
     }
 }

@@ -260,7 +260,9 @@ async fn reply_to(
             match propose(cluster, Command::Trust(used)).await {
                 Ok(()) => {}
                 Err(CreateError::Command(CommandError::NotLeader)) => return to_leader(),
-                Err(CreateError::Refused(refusal)) => return CertificateReply::Refused(refusal.to_string()),
+                Err(CreateError::Refused(refusal)) => {
+                    return CertificateReply::Refused(spec::explain::spelling::respelt(&refusal));
+                }
                 Err(error) => return CertificateReply::TryAgain(error.to_string()),
             }
         }

@@ -11,6 +11,7 @@ use master::certificates::CreateError;
 use master::context::{CommandError, MembershipError};
 use serde_json::{Value, json};
 use spec::explain::document_hints::explain;
+use spec::explain::spelling::respelt;
 use spec::validation::violation::{OTHER_ERRORS_MESSAGE, Violation, Violations};
 use spec::wire::StreamError;
 use state::{AccessRefusal, GroupRefusal, JobRefusal, RefusalReason, SharedLimit, TrustRefusal};
@@ -466,7 +467,7 @@ impl From<MembershipError> for ApiError {
 
 impl From<RefusalReason> for ApiError {
     fn from(refusal: RefusalReason) -> Self {
-        let message = refusal.to_string();
+        let message = respelt(&refusal);
         match refusal {
             RefusalReason::AppExists(_) | RefusalReason::AgentBusy(_) => Self::conflict(message),
             RefusalReason::NoApp(_) => Self::not_found_by_change(message),
@@ -517,7 +518,7 @@ impl From<RefusalReason> for ApiError {
 
 impl From<AccessRefusal> for ApiError {
     fn from(refusal: AccessRefusal) -> Self {
-        let message = refusal.to_string();
+        let message = respelt(&refusal);
         match refusal {
             AccessRefusal::OtherGroup { .. } => Self::forbidden(message),
             AccessRefusal::NoToken(_)
@@ -537,7 +538,7 @@ impl From<AccessRefusal> for ApiError {
 
 impl From<GroupRefusal> for ApiError {
     fn from(refusal: GroupRefusal) -> Self {
-        let message = refusal.to_string();
+        let message = respelt(&refusal);
         match refusal {
             GroupRefusal::GroupExists(_) | GroupRefusal::AppExists(_) => Self::conflict(message),
             GroupRefusal::NoGroup(_) => Self::not_found_by_change(message),
@@ -557,7 +558,7 @@ impl From<GroupRefusal> for ApiError {
 /// Errors of Metronome's API (metronome.md section 1).
 impl From<JobRefusal> for ApiError {
     fn from(refusal: JobRefusal) -> Self {
-        let message = refusal.to_string();
+        let message = respelt(&refusal);
         let not_found =
             |id: &str| Self::not_found_by_change(&message).with(|body| body.id = Some(id.to_owned()));
         match &refusal {

@@ -80,7 +80,7 @@ async fn tokens_are_required_once_an_administrator_has_one() {
     let apps = ("GET", "/v2/apps");
     send(&master, "", apps, &Value::Null).await.expect(200);
     let refused = master.put("/v1/tokens-required", json!(null)).await.expect(409);
-    assert!(refused["message"].as_str().unwrap().contains("clusterctl token create admin"), "{refused}");
+    assert!(refused["message"].as_str().unwrap().contains("clusterctl tokens create admin"), "{refused}");
 
     let eve = token(&master, "role=admin&name=eve").await;
     assert_eq!(master.put("/v1/tokens-required", json!(null)).await.status, 204);
@@ -634,19 +634,19 @@ async fn a_policy_refuses_an_app_with_the_command_that_allows_it() {
     assert_eq!(patch("/v1/policies?strict=true", json!({})).await, 204);
     let refused = master.post("/v2/apps", app.clone()).await;
     refused.expect(422);
-    assert!(refused.text.contains("clusterctl policy set /shop --host-path '/srv/db'"), "{}", refused.text);
+    assert!(refused.text.contains("clusterctl policies set /shop --host-path '/srv/db'"), "{}", refused.text);
     let joining = json!({"id": "/shop/spy", "ipAddress": {"networkName": "container:db"},
         "container": {"type": "DOCKER", "docker": {"image": "spy", "network": "USER"}}});
     let refused = master.post("/v2/apps", joining).await;
     refused.expect(422);
-    assert!(refused.text.contains("clusterctl policy set /shop --host-namespaces yes"), "{}", refused.text);
+    assert!(refused.text.contains("clusterctl policies set /shop --host-namespaces yes"), "{}", refused.text);
 
     assert_eq!(patch("/v1/policies/shop", json!({"hostPaths": ["/srv"], "maxTasks": 1})).await, 204);
     master.post("/v2/apps", app).await.expect(201);
     master.settle().await;
     let refused = master.put("/v2/apps/shop/db", json!({"instances": 2})).await;
     refused.expect(422);
-    assert!(refused.text.contains("clusterctl policy set /shop"), "{}", refused.text);
+    assert!(refused.text.contains("clusterctl policies set /shop"), "{}", refused.text);
     let shown = master.get("/v1/policies/shop/eu").await.expect(200);
     assert_eq!(
         (&shown["effective"]["allowRoot"], &shown["effective"]["hostPaths"]),
@@ -684,7 +684,7 @@ async fn a_run_beyond_the_limits_of_its_group_is_refused_with_the_ways_out() {
     start().await.expect(201);
     let refused = start().await.expect(422);
     let message = refused["message"].as_str().unwrap();
-    for part in ["2 tasks, and the limit is 1", "clusterctl policy set /shop", "when others have ended"] {
+    for part in ["2 tasks, and the limit is 1", "clusterctl policies set /shop", "when others have ended"] {
         assert!(message.contains(part), "{message}");
     }
 }
@@ -706,7 +706,7 @@ async fn a_secret_is_stored_encrypted_and_never_shown() {
     };
     master.post("/v2/apps", app("/shop/web", "shop/KEY")).await.expect(201);
     for (id, source, reason) in [
-        ("/shop/other", "shop/NONE", "clusterctl secret put shop/NONE"),
+        ("/shop/other", "shop/NONE", "clusterctl secrets put shop/NONE"),
         ("/db", "shop/KEY", "only for apps and jobs in the group /shop"),
     ] {
         let refused = master.post("/v2/apps", app(id, source)).await;

@@ -47,7 +47,8 @@ pub struct RouteBackend<'a> {
 impl RouteStatus {
     /// Says why the route is not served, and what to do about it.
     pub fn warning(&self) -> Option<String> {
-        let reason = self.obstacle.as_ref()?.reason(&self.app, &self.route.address);
+        let reason =
+            spec::explain::spelling::respelt(&self.obstacle.as_ref()?.reason(&self.app, &self.route.address));
         Some(format!("the route {} is not served: {reason}", self.route.address))
     }
 }

@@ -213,7 +213,7 @@ base::tagged_fields!(CertificateFailure {
 /// Why a host did not get a certificate. `detail` is the text of the authority or of a library.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CertificateFault {
-    #[error("the app's group has no secret '{name}': create it with `clusterctl secret put`")]
+    #[error("the app's group has no secret '{name}': create it with `clusterctl secrets put {name}`")]
     NoSecret { name: String },
     #[error("the secret '{name}' cannot be used: {detail}")]
     BadSecret { name: String, detail: String },
