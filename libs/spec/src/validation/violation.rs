@@ -6,7 +6,6 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use crate::explain::spelling::respelt;
 use crate::validation::grant::{Grant, MissingGrant};
 use crate::validation::other_names::{fields_called, without_field};
 
@@ -163,9 +162,9 @@ impl Violations {
 
     /// Returns the body `{"message", "details": [{"path", "errors": []}]}`, with one entry for each path.
     pub fn to_json(&self) -> Value {
-        let mut by_path: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let mut by_path: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for violation in &self.list {
-            by_path.entry(&violation.path).or_default().push(respelt(&violation.message));
+            by_path.entry(&violation.path).or_default().push(&violation.message);
         }
         let details: Vec<Value> =
             by_path.iter().map(|(path, errors)| json!({"path": path, "errors": errors})).collect();

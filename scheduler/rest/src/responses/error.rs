@@ -394,7 +394,8 @@ impl ApiError {
 }
 
 impl From<Violations> for ApiError {
-    fn from(violations: Violations) -> Self {
+    fn from(mut violations: Violations) -> Self {
+        violations.list.iter_mut().for_each(|violation| violation.message = respelt(&violation.message));
         let body = serde_json::from_value(violations.to_json()).unwrap_or_default();
         Self { body, grants: violations.grants().into_iter().flatten().collect(), ..Self::unprocessable("") }
     }
