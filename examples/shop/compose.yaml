@@ -26,6 +26,7 @@ services:
     restart: always
     depends_on: {migrate: {condition: service_completed_successfully}}
     volumes: ["spool:/spool"]
+    labels: {gantry.protect: data}
     x-failover: true
   report:
     <<: *app

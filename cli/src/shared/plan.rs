@@ -107,6 +107,21 @@ pub async fn preview(
     })
 }
 
+/// Asks for a plan. If protection refuses it and `only_plans`, this says so, and returns what `--override-protection` would do.
+pub async fn despite_protection(
+    master: &MasterClient,
+    only_plans: bool,
+    ask: impl AsyncFn() -> anyhow::Result<Value>,
+) -> anyhow::Result<Value> {
+    match ask().await {
+        Err(error) if only_plans && has_status(&error, StatusCode::CONFLICT) => {
+            master.override_protection();
+            ask().await.inspect(|_| terminal::print_error(&format!("{error}:")))
+        }
+        planned => planned,
+    }
+}
+
 /// Returns the ending of a noun after a number.
 fn plural(count: u64) -> &'static str {
     if count == 1 { "" } else { "s" }

@@ -6,8 +6,8 @@ use api::{
     DeploymentResult, ExpiryInfo, GroupRollback, ReleaseEffects, ReleaseList, ReleaseOrigin, ReleasePlan,
 };
 use base::time::Timestamp;
-use client::{MasterClient, Method, StatusCode};
-use serde_json::{Value, json};
+use client::{MasterClient, Method};
+use serde_json::json;
 
 use super::ids::url_segment;
 use super::listing::{Listing, parse};
@@ -133,9 +133,10 @@ pub async fn roll_back(
         url_segment(group.trim_matches('/')),
         to(release.clone())
     );
-    let planned = match master.call::<Value>(Method::POST, &path, None).await {
+    let ask = async || Ok(master.call(Method::POST, &path, None).await?);
+    let planned = match plan::despite_protection(master, only_plans, ask).await {
         // Masters of 0.5 have no plan. The rollback itself says if a release is missing.
-        Err(error) if error.has_status(StatusCode::NOT_FOUND) && !only_plans => json!({}),
+        Err(error) if super::apps::is_missing(&error) && !only_plans => json!({}),
         planned => planned?,
     };
     let ReleasePlan { release: number, effects, .. } = parse(&planned)?;

@@ -211,6 +211,19 @@ fn production_gets_neither_the_variables_nor_the_failed_secrets_of_a_laptop() ->
         assert_eq!(ci.cluster.exchange("DELETE", "/v2/apps/shop-pr-1/db", b"")?.status, 409);
         assert!(compose("up --plan")?.contains("/shop-pr-1/db changes"));
         assert_eq!(replaced_by(&ci.cluster, || compose("up --override-protection"))?, ["/shop-pr-1/db"]);
+        for line in ["rollback --plan", "up --build --plan"] {
+            let said = compose(line)?;
+            assert!(said.contains("is protected") && said.contains("/shop-pr-1/db changes"), "{said}");
+        }
+        let labelled = TEAM.replace("env_file:", "labels: [gantry.protect=data], env_file:");
+        ci.write(&[("compose.yaml", &labelled)])?;
+        ci.refuse("compose -p shop-pr-1 up", "is protected")?;
+        compose("up --override-protection")?;
+        compose("env set SITE=third")?;
+        ci.refuse("compose -p shop-pr-1 up --scale db=0", "is protected")?;
+        assert_eq!(replaced_by(&ci.cluster, || compose("up"))?, ["/shop-pr-1/db"]);
+        ci.write(&[("compose.yaml", &labelled.replace("data:/data", "data:/elsewhere"))])?;
+        ci.refuse("compose -p shop-pr-1 up", "is protected")?;
         compose("down --override-protection")?;
         ci.refuse("volumes remove /shop-pr-1/data", "delete data of /shop-pr-1/data")
     })

@@ -135,6 +135,11 @@ pub async fn prepare(
     let mut volumes = BTreeMap::new();
     for (app, (service, origin)) in translation.apps.values_mut().zip(origins) {
         let name = app.image().to_owned();
+        if options.plan && built.contains(&*name) {
+            // Only the build could tell, so the plan shows what happens if it differs.
+            app.labels
+                .insert("gantry.build".to_owned(), "a new one, unless the sources are unchanged".to_owned());
+        }
         match origin {
             Origin::Local(image) => {
                 images.pushed.insert(name);

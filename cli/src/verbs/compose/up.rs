@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use api::{ReleaseDocument, ReleaseEffects, ReleasePlan, RouteInfo, TaskPhase};
 use base::time::Timestamp;
-use client::{MasterClient, StatusCode};
+use client::MasterClient;
 use compose::Project;
 use compose::translate::Translation;
 use compose::translate::definition::AppDefinition;
@@ -20,7 +20,6 @@ use super::releases::{self, PreparedRelease};
 use super::services::{self, DockerState};
 use super::{check, control, images, local, network, older_masters, secrets, volumes};
 use crate::args::{ChangeArgs, Expires, Output, UpArgs, WaitArgs};
-use crate::connection::has_status;
 use crate::output::table::print_json;
 use crate::output::terminal;
 use crate::shared::cluster::require_0_5;
@@ -139,19 +138,20 @@ pub(super) async fn prepare(
     let query = releases::query(project, args, &last, &images.unbuilt);
     let mut release = PreparedRelease { deployed, translation, parts, query, is_whole: last.takes_releases };
     if args.is_for_run && args.no_deps {
+        let runs = |name: &&String| {
+            release.deployed.services.iter().any(|app| app["pushedImages"].get(name).is_some())
+        };
+        for name in release.parts.images.iter().map(|image| &image.name).filter(runs) {
+            local::warn(&format!(
+                "this runs your build of {name}, not the deployed one. The next `up` or `clusterctl restart APP` deploys yours"
+            ));
+        }
         // The caller changes this definition, and no service restarts.
         files.upload(master).await?;
         data.send(master, &mut release.translation).await?;
         return Ok((release, Value::Null, selected));
     }
-    let planned = match release.plan(master).await {
-        Err(error) if args.plan && last.protected.is_some() && has_status(&error, StatusCode::CONFLICT) => {
-            terminal::print_error(&format!("{error}:"));
-            master.override_protection();
-            release.plan(master).await?
-        }
-        planned => planned?,
-    };
+    let planned = plan::despite_protection(master, args.plan, async || release.plan(master).await).await?;
     let plan: ReleasePlan = parse(&planned)?;
     secrets::refuse_outdated(&plan.effects.outdated_secrets)?;
     if project.has_stored_variables || last.protected.is_some() {

@@ -11,6 +11,19 @@ use crate::model::{
     VolumeStep, VolumeTransferKind,
 };
 
+/// With the value `data`, an app that has data may be updated in a protected group.
+const PROTECT_LABEL: &str = "gantry.protect";
+
+/// Whether the deployed definition allows updates, and this one keeps its instances and their volumes.
+fn is_routine(before: &App, after: &App) -> bool {
+    let [old, new] = [before, after]
+        .map(|app| (&app.shared_volumes, Vec::from_iter(app.container.iter().flat_map(|it| &it.volumes))));
+    before.labels.get(PROTECT_LABEL).is_some_and(|value| value == "data")
+        && after.instances >= before.instances
+        && old.0.iter().all(|mount| new.0.contains(mount))
+        && old.1.iter().all(|volume| new.1.contains(volume))
+}
+
 impl ApplyContext<'_> {
     pub(super) fn set_protection(&mut self, group: GroupId, is_protected: bool) -> Result<(), RefusalReason> {
         let protected = &mut self.state.access.protected;
@@ -114,7 +127,7 @@ impl ApplyContext<'_> {
             let stops = match changed.kind {
                 ChangeKind::Unchanged => false,
                 ChangeKind::Scaled => app.instances < before.instances,
-                _ => true,
+                _ => !is_routine(before, app),
             };
             if stops && before.serves_data() && self.state.tasks_of(&app.id).next().is_some() {
                 self.guard(app.id.as_str(), GuardedLoss::Service)?;
