@@ -68,5 +68,11 @@ fn auto_revert_takes_back_a_release_whose_visitors_get_errors() -> anyhow::Resul
         );
         Ok(())
     })?;
+    let again = cluster.exchange(
+        "POST",
+        &format!("/v1/releases/{}?force=true", faults::namespace::APP_GROUP),
+        b"",
+    )?;
+    assert_eq!(again.status, 409, "a second step back needs a number");
     agent.wait_for_answer("good")
 }

@@ -46,7 +46,8 @@ impl ApplyContext<'_> {
             self.state.set_expiry(group, expiry);
         }
         let Some(request) = request else { return Ok(outcome) };
-        let own = if is_return && self.state.feature_level().since_0_6() { "auto-revert" } else { "" };
+        let own =
+            if is_return && self.state.feature_level().since_0_6() { GroupRelease::AUTO_REVERT } else { "" };
         let by = self.requester.as_ref().map_or_else(|| own.into(), |by| by.name.clone());
         groups.retain(|group| self.state.has_group(group.as_str()));
         for group in groups {

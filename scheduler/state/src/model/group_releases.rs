@@ -83,6 +83,13 @@ base::serde_as_tagged_fields!(ReleaseNote, GroupRelease);
 impl Eq for GroupRelease {}
 
 impl GroupRelease {
+    pub(crate) const AUTO_REVERT: &str = "auto-revert";
+
+    /// Whether the masters have made it, to take back a bad one.
+    pub fn is_automatic(&self) -> bool {
+        *self.by == *Self::AUTO_REVERT
+    }
+
     pub fn definitions(&self) -> impl Iterator<Item = &Arc<App>> {
         self.apps.iter().flatten().map(|app| &app.0)
     }
