@@ -101,19 +101,24 @@ pub fn replace(
     // An interrupted run may have removed the old master.
     let has_gap = seats == MASTERS - 1;
     let masters = if master.is_some() || has_gap { usize::MAX } else { 0 };
+    let mut members = addresses_in(context);
+    members.retain(|member| {
+        old.state() != MachineState::Down && !removal.is_off || Some(member) != cluster.ssh_of(old).as_ref()
+    });
+    // The old machine may be dead, so another one tells.
+    let (other, _) = Machine::find_master(&members)
+        .with_context(|| format!("no master of {} responds over SSH", context.name))?;
+    let host_dns = !new.facts.lacks("systemd-resolved")
+        && other.ssh.run("systemctl is-enabled gantry-dns || true", &[])?.trim() == "enabled";
     let wishes = Wishes {
         masters,
         ip: None,
         ports: &ports,
         options,
-        host_dns: false,
+        host_dns,
         switched_off: old.ip.parse().ok().filter(|_| removal.is_off),
         agent: attributes.into_iter().chain(role).collect(),
     };
-    let mut members = addresses_in(context);
-    members.retain(|member| {
-        old.state() != MachineState::Down && !removal.is_off || Some(member) != cluster.ssh_of(old).as_ref()
-    });
     install::add_to(&context.name, &members, std::slice::from_ref(&new), wishes, evacuate)?;
 
     let (cluster, ip) =

@@ -101,7 +101,7 @@ fn init_opens_ufw_and_firewalld_and_the_project_works_across_machines_and_an_upg
 fn a_living_and_a_dead_machine_are_replaced_and_a_colleagues_context_follows() -> anyhow::Result<()> {
     on_ssh_machines(4, |machines| {
         machines.on("m3", "iptables -F INPUT")?;
-        machines.shell(&format!("sed -i '/^Host m3$/{{n;/Proxy/d}}' .ssh/config; {INIT}"))?;
+        machines.shell(&format!("sed -i '/^Host m3$/{{n;/Proxy/d}}' .ssh/config; {INIT} --host-dns"))?;
         machines.shell(
             "XDG_CONFIG_HOME=ann clusterctl contexts add prod ssh://ann@m1 ssh://ann@m2 ssh://ann@m3",
         )?;
@@ -118,6 +118,7 @@ fn a_living_and_a_dead_machine_are_replaced_and_a_colleagues_context_follows() -
         assert!(cuts >= 10, "{cuts} cuts");
         assert!(machines.shell(&replace)?.contains("already"));
         assert!(machines.on(&old, "pgrep clusterctl").is_err());
+        machines.on("m4", "systemctl is-enabled gantry-dns")?;
         let is_whole = || {
             let script = "clusterctl status | grep '3/3 masters reachable, 3/3 agents'; clusterctl exec /shop/db -- /busybox grep -c hello /data/index.html";
             wait_until("the database", || machines.shell(script))?;
