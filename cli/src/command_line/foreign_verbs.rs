@@ -116,9 +116,23 @@ pub fn add_tip(error: &mut clap::Error, args: &[OsString], cli: &Command) {
     let tip = match verb_place(args, cli).filter(|own| Some(*own) < place) {
         Some(own) if args[own] == "compose" => tip_among(COMPOSE_VERBS),
         // Below a verb of ours, as in `agents ls`, the word has another meaning.
-        Some(own) => {
-            ((args[own] == "token" || args[own] == "tokens") && verb == "reset").then_some(RESET_TOKEN)
-        }
+        Some(own) => match (&*args[own].to_string_lossy(), &**verb) {
+            ("token" | "tokens", "reset") => Some(RESET_TOKEN),
+            ("machines", "drain" | "cordon" | "resume" | "off") => {
+                Some("`clusterctl agents --help` has this command")
+            }
+            ("jobs", "run") => Some("`clusterctl jobs start JOB` starts a run"),
+            ("releases", id) if id.starts_with('/') => {
+                Some("`clusterctl releases list NAME` lists those of an app or group")
+            }
+            ("backups", id) if id.starts_with('/') => {
+                Some("`clusterctl backups list NAME` lists those of a volume or group")
+            }
+            ("apps", id) if id.starts_with('/') => {
+                Some("`clusterctl status NAME` shows an app, or the apps of a group")
+            }
+            _ => None,
+        },
         None => tip_among(FOREIGN_VERBS),
     };
     if let Some(tip) = tip {
@@ -164,6 +178,20 @@ mod tests {
                 let own = command.split([' ', '`']).next().expect("a word");
                 assert!(own == "--version" || cli.find_subcommand(own).is_some(), "{tip}");
             }
+        }
+    }
+
+    #[test]
+    fn a_likely_guess_below_a_noun_gets_a_tip() {
+        for (guess, tip) in [
+            ("releases /shop", "releases list"),
+            ("machines drain a", "agents"),
+            ("jobs run a", "jobs start"),
+        ] {
+            assert!(
+                error_of(&format!("clusterctl {guess}")).contains(&format!("`clusterctl {tip}")),
+                "{guess}"
+            );
         }
     }
 

@@ -19,7 +19,7 @@ pub(super) const GROUPS: [(&str, &str, &str); 7] = [
         "volumes backups secrets routes",
         "acme ingress network maintenance-mode error-pages",
     ),
-    ("Cluster", "machines reboot alerts tokens", "agents masters rebalance"),
+    ("Cluster", "machines agents masters reboot alerts tokens", "rebalance"),
     ("Access", "", "login env policies quotas audit ca"),
 ];
 

@@ -102,6 +102,10 @@ fn print_answer(output: Output, answer: &Value, line: &str) -> anyhow::Result<()
 /// Lists jobs, or starts, saves or removes one.
 pub async fn jobs(master: &MasterClient, output: Output, args: JobsArgs) -> anyhow::Result<()> {
     if let Some(job) = args.start {
+        ensure!(
+            !job.trim_matches('/').contains('/'),
+            "{job} is not the id of a job. To run a scheduled service now: clusterctl restart {job}"
+        );
         let run = master.call(Method::POST, &format!("/v1/jobs/{job}/runs"), None).await?;
         return print_answer(output, &run, &format!("{job}/{}", parse::<RunDetails>(&run)?.id));
     }
@@ -153,7 +157,10 @@ fn job_lines(jobs: Vec<JobInfo>, now: Timestamp) -> Vec<String> {
             age(history.last_success_at.map(|at| at.0), now),
         ]);
     }
-    rows.lines(&[3, 4, 5, 6], "there are no jobs")
+    rows.lines(
+        &[3, 4, 5, 6],
+        "there are no jobs; `clusterctl compose ps` shows the scheduled services of a project",
+    )
 }
 
 /// Lists the runs of a job, the active ones first, or the tasks of a run.

@@ -247,10 +247,12 @@ impl Selection {
             let (app, task, ago) =
                 (&entry.app.id, end.id, diagnosis::reasons::ClockGap(now.millis_since(end.at)));
             let why = source.failure.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
-            self.notes.extend(query.ended_since.is_none().then(|| format!(
-                "{app}: this is the output of {task}, which ended {ago} ago{why}. `clusterctl logs TASK` prints that of another one \
-                 by its full id while its agent keeps it; `clusterctl status {app} -o json` has the latest ids in `ended`"
-            )));
+            self.notes.extend(
+                query
+                    .ended_since
+                    .is_none()
+                    .then(|| format!("{app}: this is the output of {task}, which ended {ago} ago{why}")),
+            );
             self.sources.push(source);
         }
         self.sources.extend(started);
@@ -259,7 +261,7 @@ impl Selection {
 
 /// Says why apps have no log: as a note for a client that follows them, and otherwise as an error.
 fn without_tasks(state: &State, query: &LogQuery, apps: &[&Arc<AppEntry>]) -> ApiResult<String> {
-    let id = query.subject.to_string();
+    let id = if let [only] = apps { only.app.id.to_string() } else { query.subject.to_string() };
     let starting =
         apps.iter().flat_map(|entry| state.tasks_of(&entry.app.id)).max_by_key(|task| task.progress.len());
     let starting = starting.map(|task| {
