@@ -157,7 +157,7 @@ fn up_waits_for_a_service_that_crashes_for_a_while_and_names_one_that_goes_on() 
         with_service("worker", "echo no database; exit 3")?;
         let (code, text) = gantry.run("compose up --wait-timeout 10 db worker 2>&1")?;
         assert_eq!(code, Some(1));
-        for part in ["service worker is not ready", "--wait-timeout", "no database"] {
+        for part in ["service worker is not ready", "--timeout sets", "no database"] {
             assert!(text.contains(part), "{part} is missing in {text}");
         }
         Ok(())
