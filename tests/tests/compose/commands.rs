@@ -154,11 +154,14 @@ fn up_waits_for_a_service_that_crashes_for_a_while_and_names_one_that_goes_on() 
         };
         with_service("late", "echo >>/starts; [ $$(wc -l </starts) -gt 5 ] && exec sleep 999")?;
         assert_eq!(gantry.run("compose up db late >&2 && starts late")?, (Some(0), "6".to_owned()));
-        with_service("worker", "echo no database; exit 3")?;
-        let (code, text) = gantry.run("compose up --wait-timeout 10 db worker 2>&1")?;
-        assert_eq!(code, Some(1));
-        for part in ["service worker is not ready", "--timeout sets", "no database"] {
-            assert!(text.contains(part), "{part} is missing in {text}");
+        // The time runs out before the limit of failures, and then after it.
+        for limit in ["--max-failures 99", ""] {
+            with_service("worker", &format!("echo no database {limit}; exit 3"))?;
+            let (code, text) = gantry.run(&format!("compose up --wait-timeout 10 {limit} db worker 2>&1"))?;
+            assert_eq!(code, Some(1));
+            for part in ["service worker is not ready", "--timeout sets", "no database"] {
+                assert!(text.contains(part), "{part} is missing in {text}");
+            }
         }
         Ok(())
     })

@@ -310,7 +310,7 @@ impl DeploymentWatch {
             return Ok(end);
         }
         // If the deployment is over, it does not continue.
-        let late = self.late_failure.take().map(|(_, late)| late);
+        let late = self.late_failure.take().and_then(|(_, late)| view.verdict(Some(late)));
         let unproven = self.known_failures.map(|_| WaitResult::Unproven);
         Ok(late.or(unproven).unwrap_or(end))
     }
