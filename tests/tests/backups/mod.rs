@@ -1,6 +1,7 @@
 //! Tests of scheduled backups, on machines that `init` and `join` have set up.
 
 mod bucket;
+mod example_shop;
 
 use std::fs;
 use std::ops::Range;
