@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 
 use libc::{c_int, in_pktinfo, in6_pktinfo};
-use socket2::{MaybeUninitSlice, MsgHdr, MsgHdrMut, SockAddr, SockRef};
+use socket2::{MaybeUninitSlice, MsgHdr, MsgHdrMut, SockAddr, SockRef, Socket};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
@@ -24,11 +24,12 @@ pub struct UdpCaller {
     control_length: usize,
 }
 
-/// Has the kernel name the called address of each datagram.
-pub fn report_called_address(socket: &UdpSocket) -> io::Result<()> {
-    let (level, option) = match socket.local_addr()? {
-        SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_PKTINFO),
-        SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO),
+/// Has the kernel name the called address of each datagram that arrives from now on. One that waits already seems to come from
+/// another caller, so a new socket needs this before it is bound.
+pub fn report_called_address(socket: &Socket) -> io::Result<()> {
+    let (level, option) = match socket.local_addr()?.is_ipv4() {
+        true => (libc::IPPROTO_IP, libc::IP_PKTINFO),
+        false => (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO),
     };
     let on: c_int = 1;
     // SAFETY: the pointer and the length are those of `on`.

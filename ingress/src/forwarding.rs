@@ -90,7 +90,6 @@ type UdpFlows = HashMap<UdpCaller, (Arc<UdpFlow>, AbortOnDropHandle<()>)>;
 
 /// Serves a UDP port until the process retires.
 pub async fn forward_udp(dataplane: &Dataplane, socket: UdpSocket, port: u16) -> io::Result<()> {
-    datagrams::report_called_address(&socket)?;
     let (socket, key) = (Arc::new(socket), (PortTransport::Udp, port));
     let mut buffer = vec![MaybeUninit::uninit(); DATAGRAM_BYTES_MAX];
     let mut flows = UdpFlows::new();

@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::datagrams::report_called_address;
 use crate::forwarding::{forward_tcp, forward_udp};
 use crate::inbound::HttpFrontend;
 use crate::limits::CONNECTIONS_MAX;
@@ -73,6 +74,8 @@ impl IngressWorkers {
     async fn listen(self: Arc<Self>, socket: Socket, listener: ListenAddress) -> io::Result<()> {
         let dataplane = &self.frontend.dataplane;
         if listener.kind == ListenerKind::Udp {
+            // The socket may be inherited from a release that did not ask for this.
+            report_called_address(&socket)?;
             return forward_udp(dataplane, UdpSocket::from_std(socket.into())?, listener.address.port())
                 .await;
         }
@@ -254,10 +257,35 @@ fn bind(listener: ListenAddress) -> io::Result<Socket> {
     if listener.address.is_ipv6() {
         socket.set_only_v6(false)?;
     }
+    if !tcp {
+        report_called_address(&socket)?;
+    }
     socket.bind(&listener.address.into())?;
     if tcp {
         // The kernel lowers this to `net.core.somaxconn`.
         socket.listen(i32::MAX)?;
     }
     Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::mem::MaybeUninit;
+
+    use super::*;
+    use crate::datagrams::receive;
+
+    #[tokio::test]
+    async fn a_datagram_that_arrives_before_its_port_is_served_has_the_same_caller_as_the_next() {
+        let address = (Ipv4Addr::LOCALHOST, 0).into();
+        let socket = bind(ListenAddress { kind: ListenerKind::Udp, address }).unwrap();
+        let client = UdpSocket::bind(address).await.unwrap();
+        client.connect(local_address(&socket).unwrap()).await.unwrap();
+        client.send(b"1").await.unwrap();
+        report_called_address(&socket).unwrap();
+        client.send(b"2").await.unwrap();
+        let (socket, mut buffer) = (UdpSocket::from_std(socket.into()).unwrap(), [MaybeUninit::uninit()]);
+        let first = receive(&socket, &mut buffer).await.unwrap().1;
+        assert!(first == receive(&socket, &mut buffer).await.unwrap().1);
+    }
 }
