@@ -159,7 +159,11 @@ fn a_living_and_a_dead_machine_are_replaced_and_a_colleagues_context_follows() -
         })?;
         wait_until("its copy", || machines.shell("clusterctl volumes | grep copy-"))?;
         let remove = format!("clusterctl machines remove {dead} -y");
-        assert!(error_of(machines, &remove).contains("exist nowhere else"));
+        let refusal = error_of(machines, &remove);
+        assert!(
+            refusal.contains("`clusterctl volumes remove copy-") && !refusal.contains("--wipe"),
+            "{refusal}"
+        );
         assert!(machines.shell(&format!("{remove} --wipe"))?.contains("uninstalled"));
         is_whole().map(drop)
     })

@@ -161,7 +161,8 @@ impl Removal<'_> {
                 let (id, owner) = (copy.id(), copy.owner_name());
                 return Err(ApiError::conflict(format!(
                     "{} has {id} of {owner}, which may have writes that exist nowhere else. Fetch it with \
-                     `clusterctl volumes backup {id} {id}.tar`, and give up such copies with --wipe",
+                     `clusterctl volumes backup {id} {id}.tar`, delete it with `clusterctl volumes remove {id}`, and \
+                     repeat the command",
                     machine.name
                 )));
             }

@@ -26,6 +26,11 @@ fn announced_loss(advice: &str) -> Option<Timestamp> {
     advice.split_once("writes since ")?.1.split_inclusive('Z').next()?.parse().ok()
 }
 
+/// Returns the advice of a command that has rightly refused to give up a copy of a volume.
+pub(super) fn advice_on_copy(refusal: &str) -> Option<&str> {
+    Some(refusal.split_once("writes that exist nowhere else. ")?.1)
+}
+
 /// Returns the end of an error, which has its reason.
 pub(super) fn gist(error: &anyhow::Error) -> String {
     let text = error.to_string();
@@ -89,6 +94,19 @@ impl Operator<'_> {
             let command = commands(&advice).find(|command| !self.tried.contains(*command))?.to_owned();
             Some((command, advice))
         })
+    }
+
+    /// Saves and deletes a copy that has stopped a command, as the refusal advises. Returns whether that is done.
+    pub fn clear_copy(&mut self, refusal: &str) -> anyhow::Result<bool> {
+        let Some(advice) = advice_on_copy(refusal) else {
+            return Ok(false);
+        };
+        for command in commands(advice) {
+            if self.tried.contains(command) || !self.follow(command.to_owned(), advice)? {
+                return Ok(false);
+            }
+        }
+        Ok(commands(advice).next().is_some())
     }
 
     /// Returns whether the command was accepted.

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use harness::wait_until;
 
 use super::laptop::{items, pause, text};
-use super::operator::{Operator, gist};
+use super::operator::{Operator, advice_on_copy, gist};
 use super::plan::Plan;
 use super::rules::{self, Finding, RESOURCES, Rule};
 use super::steps::{BACKUP, Effect, Ending, Line, RELEASE, SECOND_USER, line};
@@ -57,6 +57,7 @@ impl<'a> Site<'a> {
         let mut left = plan.action.map_or(Vec::new(), |it| it.lines.to_vec());
         if let Err(finding) = self.overlap(plan, &mut left, &cast)?
             && plan.mishap.is_none()
+            && advice_on_copy(&finding.1).is_none()
         {
             witnesses.report(finding);
             return Ok(false);
@@ -169,8 +170,11 @@ impl<'a> Site<'a> {
             }
             if self.team.run_all(&mut lines, cast).is_err() {
                 operator.work_until(|| witnesses.unsettled())?;
-                if !passes(Vec::from_iter(self.team.run_all(&mut lines, cast).err())) {
-                    return Ok(false);
+                while let Err(finding) = self.team.run_all(&mut lines, cast) {
+                    if !operator.clear_copy(&finding.1)? {
+                        witnesses.report(finding);
+                        return Ok(false);
+                    }
                 }
             }
             is_release_live = self.team.check_release()?;
