@@ -74,20 +74,23 @@ impl Pipeline {
         world.run(Command::Job(JobCommand::Create { job }))?;
         let (state, is_named) = (world.state(), world.rng.bool());
         let ended = state.job(&job_id(TRAINING)).map(|job| job.ended_runs()).unwrap_or_default();
-        let mut saved =
-            ended.iter().map(|run| &run.info).filter(|run| !checkpoints(&state, &run.id).is_empty());
+        let mut saved = ended.iter().filter(|run| !checkpoints(&state, &run.info.id).is_empty());
         let earlier =
             if is_named { saved.next_back() } else { saved.next() }.filter(|_| world.rng.u8(..3) > 0);
         let number = ended.len();
         let own = ["RUN".to_owned(), format!("SET_{number}")].map(|name| (name, number.to_string()));
         let request = RunRequest {
             resumes: earlier.map(|_| CheckpointChoice::Latest),
-            resumed_run: earlier.filter(|_| is_named).map(|run| run.id.clone()),
+            resumed_run: earlier.filter(|_| is_named).map(|run| run.info.id.clone()),
             env: own.clone().into(),
             ..RunRequest::of(job_id(TRAINING))
         };
-        let (left, mut env) =
-            earlier.map(|run| (checkpoints(&state, &run.id), run.env.clone())).unwrap_or_default();
+        let (mut left, mut env) =
+            earlier.map(|run| (checkpoints(&state, &run.info.id), run.info.env.clone())).unwrap_or_default();
+        // A success keeps only its last checkpoint, although the store lists the previous one until it cleans up.
+        if earlier.is_some_and(|run| run.outcome == RunOutcome::Succeeded) {
+            left.retain(|(is_previous, _)| !is_previous);
+        }
         env.extend(own);
         let Outcome::RunStarted { id } = world.run(Command::Job(request.into()))? else { return Ok(()) };
         let state = world.state();
