@@ -226,9 +226,7 @@ impl TableSession {
             );
         };
         let mut table = state.routing_table(scope, &|_| false);
-        let mut own = state.cluster_routes();
-        // Simulated masters have one address.
-        own.routes.iter_mut().for_each(|route| route.backends.dedup());
+        let own = state.cluster_routes();
         table.routes.splice(..0, own.routes);
         (table.front, table.withdrawn) = (own.front, own.withdrawn);
         table.withdrawn.sort();
@@ -282,8 +280,10 @@ fn compare<T: PartialEq + std::fmt::Debug>(found: &T, expected: &T) -> Result<()
     if found == expected { Ok(()) } else { Err(format!("an agent has {found:?} and not {expected:?}")) }
 }
 
-fn sort_tasks(backends: &mut [WeightedBackend], alive: &mut Option<Vec<SocketAddr>>) {
+/// An ingress gets each address once. Simulated masters share theirs, and so may the tasks of a machine and of its replacement.
+fn sort_tasks(backends: &mut Vec<WeightedBackend>, alive: &mut Option<Vec<SocketAddr>>) {
     backends.sort();
+    backends.dedup();
     if let Some(alive) = alive {
         alive.sort();
         alive.dedup();
