@@ -126,15 +126,19 @@ impl QueuePass<'_> {
             true => missing.resources(),
             false => Demand { tasks: &with_count(missing, 1), ..*missing }.resources(),
         };
-        let may_fit = state.quotas_around(&turn.owner.path()).all(|(group, quota)| {
-            let lasting = self.quotas.lasting.entry((group.clone(), priority.level()));
-            let lasting = lasting.or_insert_with(|| state.held_by_services(group, priority.level()));
-            needs.fits(&quota.allowed().minus(lasting))
-        });
+        let mut lasting = |group: &GroupId, level| {
+            let known = self.quotas.lasting.entry((group.clone(), level));
+            *known.or_insert_with(|| state.held_by_services(group, level))
+        };
+        let may_fit = (state.quotas_around(&turn.owner.path()))
+            .all(|(group, quota)| needs.fits(&quota.allowed().minus(&lasting(group, priority.level()))));
+        // Only runs end by themselves. The room of evicted services is kept by the hold on their agents.
+        let may_get_room =
+            self.added_in_quotas.contains_key(group) || !state.held_by(group).fits(&lasting(group, i32::MIN));
         if may_fit {
             self.queue.retry_by(now.plus_millis(HOLD_REVIEW_MILLIS));
         }
-        if !may_fit || is_lapsed(now.millis_since(turn.since)) {
+        if !may_fit || !may_get_room || is_lapsed(now.millis_since(turn.since)) {
             self.queue.end_quota_hold(&turn.key);
             return may_fit;
         }

@@ -131,6 +131,19 @@ fn work_that_services_leave_no_room_for_holds_and_evicts_nothing() {
 }
 
 #[test]
+fn a_service_that_no_eviction_gets_a_machine_leaves_the_quota_to_lower_ones() {
+    let mut cluster = TestCluster::new(1, 1);
+    cluster.set_quota("/team", &json!({"maximum": {"cpus": 3}}));
+    let low = |instances: u32| app("/team/low", json!({"cpus": 1, "priority": -1, "instances": instances}));
+    for next in [app("/other", json!({"cpus": 2})), low(1), app(API, json!({"cpus": 3})), low(2)] {
+        cluster.deploy(vec![next]);
+        cluster.run(MINUTE);
+    }
+    let counts = [API, "/team/low"].map(|id| cluster.state.tasks_of(&app_id(id)).count());
+    assert_eq!((counts, cluster.evicted_count()), ([0, 2], 0));
+}
+
+#[test]
 fn one_victim_makes_room_under_nested_maxima_and_on_a_full_agent() {
     let mut cluster = TestCluster::new(1, 1);
     cluster.set_quota("/team", &json!({"maximum": {"cpus": 2}}));
