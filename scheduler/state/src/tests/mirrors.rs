@@ -118,9 +118,12 @@ pub(super) fn use_lasting_protection(test: &mut TestState) {
 }
 
 fn deploy_mounts(test: &mut TestState, app: &str, names: &[&str]) {
+    deploy_instances(test, app, names, 0);
+}
+
+fn deploy_instances(test: &mut TestState, app: &str, names: &[&str], instances: u32) {
     let mounts = Vec::from_iter(names.iter().map(|name| json!({"name": name, "target": format!("/{name}")})));
-    let document =
-        json!({"id": app, "instances": 0, "container": {"docker": {"image": "db"}}, "sharedVolumes": mounts});
+    let document = json!({"id": app, "instances": instances, "container": {"docker": {"image": "db"}}, "sharedVolumes": mounts});
     let app = spec::app::create(&document, &spec::validation::features::Features::default()).unwrap();
     let change = test.change(vec![app]);
     test.run(Command::Deploy(Deploy { force: true, ..change }));
@@ -134,6 +137,58 @@ fn remove(test: &mut TestState, app: &str) {
 fn set_of(test: &TestState, volume: &str) -> Vec<String> {
     let claim = test.state.shared_claim(volume).unwrap();
     test.state.connected_volumes(claim).iter().map(|claim| claim.path()).collect()
+}
+
+/// Loses the first agent while a database starts there with new volumes, one of which it shares with a web server.
+fn lose_starting_database(has_web_run: bool) -> TestState {
+    let mut test = TestState::new(0);
+    for host in ["source", "target"] {
+        let info = AgentInfo { version: "0.5.0".into(), hostname: host.into(), ..info_with_disk() };
+        test.run(Command::RegisterAgent { id: None, info });
+    }
+    deploy_instances(&mut test, "/shop/db", &["data", "wal"], 1);
+    deploy_instances(&mut test, "/shop/web", &["data"], 1);
+    let tasks = [test.place("/shop/db", 0, &[31_000]), test.place("/shop/web", 0, &[31_001])].concat();
+    assert_eq!(set_of(&test, "/shop/data"), ["/shop/data", "/shop/wal"]);
+    if has_web_run {
+        test.report_state(&tasks[1], TaskState::Running);
+    }
+    test.run(Command::MarkAgentLost { id: test.agent(0) });
+    test.run(Command::Expunge { tasks });
+    test
+}
+
+#[test]
+fn the_new_volumes_of_a_lost_task_are_given_up_together_or_not_at_all() {
+    assert!(!lose_starting_database(false).state.has_shared_volumes());
+
+    let mut test = lose_starting_database(true);
+    assert_eq!(set_of(&test, "/shop/data"), ["/shop/data", "/shop/wal"]);
+    assert_eq!(
+        State::restore(test.state.snapshot().collect::<Vec<_>>()).unwrap().volumes,
+        test.state.volumes
+    );
+
+    // The log must not tie the database to the machine that its data has left.
+    let volume = test.state.shared_claim("/shop/data").unwrap().key();
+    let copy = VolumeCopy { agent: test.agent(1), number: 5 };
+    let snapshot =
+        MirrorSnapshot { copy: copy.clone(), taken_at: test.state.now, sent_bytes: 1, pause_millis: 2 };
+    let steps = [
+        MirrorStep::Enable(MirrorSetting::default()),
+        MirrorStep::Assign(copy),
+        MirrorStep::Record(vec![volume.clone()], snapshot),
+        MirrorStep::FailOver(FailoverGround::Request),
+    ];
+    for step in steps.into_iter().map(VolumeStep::Mirror).chain([VolumeStep::Switch]) {
+        assert_eq!(
+            test.run(Command::Volume(VolumeCommand { volume: volume.clone(), id: 7, step })),
+            Outcome::Done
+        );
+    }
+    assert_eq!(set_of(&test, "/shop/data"), ["/shop/data"]);
+    assert!(test.state.released_volumes.is_empty());
+    assert_eq!(test.place("/shop/db", 1, &[31_000]).len(), 1);
 }
 
 #[test]

@@ -71,13 +71,36 @@ impl ApplyContext<'_> {
 
     /// Follows the removal of a task. Volumes with which no task has run are given up, since another agent may do better.
     pub(super) fn leave_shared_volumes(&mut self, task: &Task, has_run: bool) {
-        for mut claim in self.mounted_claims(task) {
+        let may_have_run = task.is_unreachable() && self.state.feature_level().since_0_6();
+        let claims = self.mounted_claims(task);
+        for mut claim in claims.iter().cloned() {
             claim.has_data |= has_run;
+            claim.copies.may_have_data |= may_have_run && !claim.has_data;
             let is_busy = claim.copies.transfer.is_some();
             claim.copies.stopped_incarnation.take_if(|_| !is_busy);
-            if claim.has_data || is_busy || !self.state.tasks_with_volumes(&claim).is_empty() {
+            if claim.copies.may_have_data || self.is_needed(&claim) {
                 self.replace_claim(claim);
             } else {
+                self.release_volumes(&claim.key(), Disposal::SetAside);
+            }
+        }
+        if !has_run {
+            claims.iter().for_each(|claim| self.release_doubtful_volumes(claim));
+        }
+    }
+
+    fn is_needed(&self, claim: &VolumeClaim) -> bool {
+        claim.has_data || claim.copies.transfer.is_some() || !self.state.tasks_with_volumes(claim).is_empty()
+    }
+
+    /// Gives up the volumes that only may have data, unless a connected one stays on the agent of `around`. If one went alone,
+    /// the next task would find a part of what the lost one has written.
+    pub(super) fn release_doubtful_volumes(&mut self, around: &VolumeClaim) {
+        let connected = self.state.connected_volumes(around).into_iter();
+        let current = connected.filter_map(|claim| self.state.volumes.get(&claim.key()));
+        let beside = Vec::from_iter(current.filter(|claim| claim.agent == around.agent).cloned());
+        if !beside.iter().any(|claim| self.is_needed(claim)) {
+            for claim in beside.iter().filter(|claim| claim.copies.may_have_data) {
                 self.release_volumes(&claim.key(), Disposal::SetAside);
             }
         }

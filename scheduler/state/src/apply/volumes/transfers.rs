@@ -51,7 +51,8 @@ impl ApplyContext<'_> {
                     return Err(VolumeRefusal::InUse.into());
                 }
                 for (claim, transfer) in parts {
-                    self.finish_transfer(claim, &transfer)?;
+                    self.finish_transfer(claim.clone(), &transfer)?;
+                    self.release_doubtful_volumes(&claim);
                 }
             }
             VolumeStep::End { failure } => {

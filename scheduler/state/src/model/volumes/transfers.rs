@@ -129,6 +129,8 @@ pub struct VolumeCopies {
     /// The shared volumes that an app mounted with this one when it was removed. They stay connected, so a project that is down
     /// comes back with data of one instant.
     pub left_with: BTreeSet<VolumeKey>,
+    /// Whether a task of a new shared volume was lost before it was reported running. It may have written all the same.
+    pub may_have_data: bool,
 }
 
 base::tagged_fields!(VolumeCopies {
@@ -143,6 +145,7 @@ base::tagged_fields!(VolumeCopies {
     9 mirror = Mirror::default();
     10 was_excluded = false;
     11 left_with = BTreeSet::new();
+    12 may_have_data = false;
 });
 base::serde_as_tagged_fields!(VolumeTransfer, VolumeCopies);
 
