@@ -145,10 +145,11 @@ pub fn take_field<'de, T: Deserialize<'de>>(rest: &mut &'de [u8], tag: u8) -> Re
 }
 
 /// Implements [`Record`]. Lists the fields in the order of their tags: tag, name, and the default unless the
-/// field is always written. A field that is missing here causes a compile error.
+/// field is always written. A field that is missing here causes a compile error. With `via f` after its name, a field is read
+/// as the argument of `f`, which must have the same encoding.
 #[macro_export]
 macro_rules! tagged_fields {
-    ($record:ty { $($tag:literal $field:ident $(= $default:expr)?;)* }) => {
+    ($record:ty { $($tag:literal $field:ident $(via $convert:ident)? $(= $default:expr)?;)* }) => {
         impl $crate::tagged::Record for $record {
             fn put_fields(&self, out: &mut Vec<u8>) -> Result<(), $crate::tagged::Error> {
                 let Self { $($field),* } = self;
@@ -172,6 +173,7 @@ macro_rules! tagged_fields {
                 let missing = || $crate::tagged::Error::DeserializeUnexpectedEnd;
                 let record = Self {
                     $($field: $crate::tagged::take_field(rest, $tag)?
+                        $(.map($convert))?
                         $(.or_else(|| Some($default)))?
                         .ok_or_else(missing)?,)*
                 };

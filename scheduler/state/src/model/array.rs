@@ -8,6 +8,8 @@ use base::time::Timestamp;
 use imbl::OrdMap;
 use spec::job::{ArrayIndexes, JobArray};
 
+use super::stored_map::stored_map;
+
 /// A set of positions as a sparse bitmap, whose size is bounded however they are scattered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PositionSet {
@@ -16,7 +18,7 @@ pub struct PositionSet {
 }
 
 base::tagged_fields!(PositionSet {
-    1 words = OrdMap::new();
+    1 words via stored_map = OrdMap::new();
     2 count = 0;
 });
 
@@ -108,8 +110,8 @@ base::tagged_fields!(ArrayProgress {
     2 parallel;
     3 next = 0;
     4 queued = PositionSet::default();
-    5 running = OrdMap::new();
-    6 delayed = OrdMap::new();
+    5 running via stored_map = OrdMap::new();
+    6 delayed via stored_map = OrdMap::new();
     7 failed = PositionSet::default();
     8 skipped = 0;
     9 followers_max = 0;

@@ -8,6 +8,8 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use spec::backups::{BackupSubject, Retention};
 
+use super::stored_map::stored_map;
+
 /// The backups of a cluster that has them on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backups {
@@ -28,7 +30,7 @@ pub struct Backups {
 base::tagged_fields!(Backups {
     1 settings;
     2 scheduled_at;
-    3 records = OrdMap::new();
+    3 records via stored_map = OrdMap::new();
     4 reads_all = false;
     5 recovery = BackupRecovery::default();
     6 is_rehearsal = false;

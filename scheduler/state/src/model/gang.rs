@@ -11,6 +11,7 @@ use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 use spec::job::{Job, Notice, RestartPolicy, RestartSpec, RoleSpec};
 
+use super::stored_map::stored_map;
 use super::{Condition, EndedRun, Run, State, Task};
 
 /// The instances of a run with roles, and how far they have come.
@@ -36,7 +37,7 @@ base::tagged_fields!(Gang {
     3 started_roles = 0;
     4 restarts = Restarts::default();
     5 has_failed = false;
-    6 delayed = OrdMap::new();
+    6 delayed via stored_map = OrdMap::new();
 });
 
 /// One instance of a run with roles.

@@ -20,6 +20,7 @@ use spec::wire::TaskState;
 use uuid::Uuid;
 
 use super::instance_ids::{instances_between, nth_instance};
+use super::stored_map::stored_map;
 use super::{ArrayProgress, Eviction, Gang, MissedStarts, Submitter};
 
 /// Maximum number of tasks that may be dropped before they are started, for each instance of a run. Agents try for some time
@@ -183,7 +184,7 @@ base::tagged_fields!(RunInfo {
     14 array = None;
 
     15 number = None;
-    16 interrupted = imbl::OrdMap::new();
+    16 interrupted via stored_map = imbl::OrdMap::new();
     17 cancelled = super::PositionSet::default();
     20 triggered_by = None;
     21 submitter = Submitter::default();

@@ -57,6 +57,7 @@ mod scheduled_runs;
 pub(crate) mod share;
 mod shared_machine;
 pub(crate) mod store;
+mod stored_map;
 mod submitters;
 pub(crate) mod task;
 pub(crate) mod task_inputs;

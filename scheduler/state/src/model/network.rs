@@ -20,8 +20,10 @@ pub struct ClusterNetwork {
     /// What the operator has chosen.
     pub settings: NetworkSettings,
     /// The agents that have a subnet. A lost one keeps it, since it may only be cut off from the masters.
+    #[serde(deserialize_with = "super::stored_map::deserialize")]
     pub members: OrdMap<AgentId, NetworkMember>,
     /// The addresses of apps and services.
+    #[serde(deserialize_with = "super::stored_map::deserialize")]
     pub addresses: OrdMap<AddressName, AssignedAddress>,
     /// The address that was assigned last. The next one follows it, so that a client which has cached an old address reaches
     /// nothing rather than another app.
