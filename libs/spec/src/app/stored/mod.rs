@@ -261,6 +261,22 @@ mod tests {
     }
 
     #[test]
+    fn numbers_that_json_cannot_hold_are_refused() {
+        for number in [f64::MAX, f64::NAN, f64::INFINITY] {
+            for app in [
+                App { cpus: number, ..USUAL.clone() },
+                App { mem: number, ..USUAL.clone() },
+                App { disk: number, ..USUAL.clone() },
+                App { backoff_factor: number, ..USUAL.clone() },
+                App { upgrade_strategy: UpgradeStrategy::new(number, 0.5), ..USUAL.clone() },
+                App { upgrade_strategy: UpgradeStrategy::new(0.5, number), ..USUAL.clone() },
+            ] {
+                assert_eq!(back(&stored(app.clone())).ok(), number.is_finite().then_some(app));
+            }
+        }
+    }
+
+    #[test]
     fn malformed_records_are_refused() {
         // Nothing, an unknown format, an unknown field, no field, a repeated one, one out of order, one that
         // is cut short, and one with an invalid value.

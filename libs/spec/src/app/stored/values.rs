@@ -13,6 +13,17 @@ pub(crate) mod plain {
     pub(crate) use base::tagged::{put, take};
 }
 
+/// A decimal number. Definitions come from JSON and are shown as JSON, so NaN or infinity means damage.
+pub(crate) mod finite {
+    pub(crate) use super::plain::put;
+    use super::*;
+
+    pub(crate) fn take(rest: &mut &[u8]) -> Result<f64, Error> {
+        let number: f64 = plain::take(rest)?;
+        number.is_finite().then_some(number).ok_or(Error::DeserializeBadEncoding)
+    }
+}
+
 /// As JSON, as in documents.
 pub(crate) mod json {
     use super::*;
@@ -93,8 +104,7 @@ pub(crate) mod upgrade {
     }
 
     pub(crate) fn take(rest: &mut &[u8]) -> Result<UpgradeStrategy, Error> {
-        let (maximum_over_capacity, minimum_health_capacity) = plain::take(rest)?;
-        Ok(UpgradeStrategy::new(maximum_over_capacity, minimum_health_capacity))
+        Ok(UpgradeStrategy::new(finite::take(rest)?, finite::take(rest)?))
     }
 }
 

@@ -57,7 +57,7 @@ app_fields! {
     /// The pause grows by this factor with each failure.
     #[serde(serialize_with = "whole_as_integer")]
     20 backoff_factor "backoffFactor": always f64 = 1.15, read |node| node.number(1.0, f64::MAX),
-        stored plain, shown One(Number), after "backoffSeconds";
+        stored finite, shown One(Number), after "backoffSeconds";
     /// Pause before a task that has failed is started again.
     21 backoff_seconds "backoffSeconds": always u32 = 1, read count, stored plain,
         shown One(Integer), after "upgradeStrategy.imageHealthCheck";
@@ -81,7 +81,7 @@ app_fields! {
         from RawContainer: finish::container, update::container;
     /// Cores that are reserved for each task.
     #[serde(serialize_with = "whole_as_integer")]
-    5 cpus "cpus": always f64 = App::CPUS_DEFAULT, read amount, stored plain,
+    5 cpus "cpus": always f64 = App::CPUS_DEFAULT, read amount, stored finite,
         shown One(Number), after "instances";
     /// Apps and groups that have to run first when they are deployed together.
     17 dependencies "dependencies": omitted Vec<String>, read |node| node.set(path_id), stored plain,
@@ -96,7 +96,7 @@ app_fields! {
         stored plain, shown Map(Integer, "Their number."), after "gpus", extension Run;
     /// Space for the files of each task, in MiB; 0 is no limit.
     #[serde(serialize_with = "whole_as_integer")]
-    7 disk "disk": always f64 = 0.0, read amount, stored plain, shown One(Number), after "mem";
+    7 disk "disk": always f64 = 0.0, read amount, stored finite, shown One(Number), after "mem";
     9 env "env": omitted BTreeMap<String, EnvValue>, read |node| node.map(env_value), stored env;
     /// Empty, or `//cmd`. Apps with another executor are not started.
     31 executor "executor": always String = String::new(), read executor, stored plain,
@@ -138,7 +138,7 @@ app_fields! {
         shown One(Integer), after "backoffFactor";
     /// Memory that is reserved for each task, in MiB. A task that uses more is killed.
     #[serde(serialize_with = "whole_as_integer")]
-    6 mem "mem": always f64 = 128.0, read amount, stored plain, shown One(Number), after "cpus";
+    6 mem "mem": always f64 = 128.0, read amount, stored finite, shown One(Number), after "cpus";
     /// The instances replicate their persistent volumes among themselves. They are `indexed` and on different machines, planned stops
     /// leave a majority, and one whose machine is replaced starts empty.
     91 members "members": omitted bool, read JsonNode::flag, stored plain, shown One(Flag), after "priority",
