@@ -6,7 +6,7 @@ use base::time::Timestamp;
 
 use super::laptop::{items, now, pause, text};
 use super::rules::{Finding, Period, Rule, SILENCE_MAX_MILLIS};
-use super::witnesses::Witnesses;
+use super::witnesses::{Witnesses, current_problems};
 
 /// Advice that goes on beyond this leads in a circle.
 const WORK_SECONDS_MAX: u64 = 300;
@@ -80,10 +80,12 @@ impl Operator<'_> {
 
     /// Reads the alerts and `status` from the top. If visitors fail and those have nothing new, reads the pages that they refer to.
     fn next_advice(&self) -> Option<(String, String)> {
+        // What the witnesses have seen last may be from the middle of the previous command.
+        let status = self.witnesses.laptop.json("status");
         let (problems, is_serving) = {
             let records = self.witnesses.records();
             let alerts = records.alerts.values().filter(|_| records.streak == 0 && self.tried.is_empty());
-            (Vec::from_iter(alerts.chain(records.problems()).cloned()), records.streak > 0)
+            (Vec::from_iter(alerts.chain(current_problems(&status)).cloned()), records.streak > 0)
         };
         let pages = problems
             .iter()

@@ -36,8 +36,12 @@ pub(super) struct Records {
 impl Records {
     /// Returns the warnings and critical problems.
     pub fn problems(&self) -> impl Iterator<Item = &Value> {
-        items(&self.status["problems"]).filter(|it| is_current(it))
+        current_problems(&self.status)
     }
+}
+
+pub(super) fn current_problems(status: &Value) -> impl Iterator<Item = &Value> {
+    items(&status["problems"]).filter(|it| is_current(it))
 }
 
 /// Whether a problem or an alert says that something is wrong now. All members of ps-lite exit when one is lost, and Gantry rightly
