@@ -214,7 +214,7 @@ fn reconcile_task(
     let has_data = task.id().app().is_some() && task.app.as_ref().is_some_and(|app| app.has_local_data());
     if has_machine_restarted && is_unstarted && has_data {
         // Its volumes may have failed over while the machine was off, which only a leader knows.
-        return task.lost("The machine was restarted before it had started", cx);
+        return task.lost("The machine was restarted before it had started", false, cx);
     }
     match observed {
         Some(observed) => match &observed.status {
@@ -225,7 +225,7 @@ fn reconcile_task(
                 task.report.addresses.clone_from(&observed.addresses);
                 if has_machine_restarted && task.id().app().is_some() {
                     if !task.keep_exited(&Exit { engine_stopped: true, ..exit }, cx) {
-                        task.lost("It ended when the machine was restarted", cx);
+                        task.lost("It ended when the machine was restarted", true, cx);
                     }
                 } else {
                     // An earlier run of the agent, or its standby process, has killed it because there was no leader.

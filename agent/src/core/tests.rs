@@ -761,6 +761,7 @@ fn the_tasks_of_apps_are_lost_with_their_machine_and_do_not_fail() {
         let exited = ObservedTask { task, ..found(1, RunStatus::Exited(exit(code))) };
         core.reconcile_tasks(RuntimeKind::Docker, vec![exited], at(60));
         assert_eq!(core.all_reports().0[0].state, state, "{code}");
+        assert!(core.all_reports().0[0].exit.is_some(), "the leader learns that it has run");
     }
 }
 
@@ -775,6 +776,7 @@ fn a_launch_with_volumes_is_not_begun_anew_after_a_restart_of_the_machine() {
     after.restore(records, at(50));
     let saved = kept_records(after.reconcile_tasks(RuntimeKind::Process, vec![], at(60)));
     assert!(matches!(saved[0].stage, super::TaskStage::Ended(TaskState::Gone, ..)), "{saved:?}");
+    assert_eq!(saved[0].exit, None);
 }
 
 #[test]

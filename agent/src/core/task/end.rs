@@ -19,7 +19,7 @@ impl LocalTask {
         }
         let has_own_cause = self.is_kill_requested() || self.limit_exceeded.is_some() || exit.out_of_memory;
         if exit.engine_stopped && !has_own_cause {
-            return self.lost("It ended when the Docker Engine was stopped", cx);
+            return self.lost("It ended when the Docker Engine was stopped", true, cx);
         }
         if matches!(self.phase, Phase::Running | Phase::Stopping | Phase::Killing | Phase::Unknown) {
             let (state, mut message) = match self.limit_exceeded.take() {
@@ -47,14 +47,16 @@ impl LocalTask {
 
     /// The task no longer exists in its runtime, and its exit status is unknown.
     pub(in crate::core) fn vanished(&mut self, cx: &mut TaskContext<'_>) {
-        self.lost("Its container or process no longer exists", cx);
+        self.lost("Its container or process no longer exists", self.started_at.is_some(), cx);
     }
 
     /// The task has ended without a fault of its own.
-    pub(in crate::core) fn lost(&mut self, message: &str, cx: &mut TaskContext<'_>) {
+    pub(in crate::core) fn lost(&mut self, message: &str, has_run: bool, cx: &mut TaskContext<'_>) {
         if !matches!(self.phase, Phase::Running | Phase::Stopping | Phase::Killing | Phase::Unknown) {
             return;
         }
+        // The leader may not have heard of the start, and would take the task's new volumes for empty.
+        self.report.exit = has_run.then_some(TaskExit { code: None, out_of_memory: false });
         let kill_requested = self.is_kill_requested();
         let state = if kill_requested { TaskState::Killed } else { TaskState::Gone };
         self.end(state, message, cx.now, cx);

@@ -223,7 +223,7 @@ impl ApplyContext<'_> {
         }
         self.record_service(&task, ending.at);
         self.count_memory_kills(&task, ending.memory_kills);
-        self.leave_volumes(&task, ending.exit.is_some());
+        self.leave_volumes(&task, &ending);
         if task.goal == Goal::Running && fate != InstanceFate::Succeeded {
             self.record_ending(&task, &ending);
         }
@@ -276,7 +276,7 @@ impl ApplyContext<'_> {
             self.record_service(&task, self.state.now);
             self.state.charge(&task);
             self.note_stray_writer(&task);
-            self.leave_volumes(&task, false);
+            self.leave_volumes(&task, &gone);
             self.emit(Event::TaskExpunged { task: task.clone() });
             if task.goal == Goal::Running && task.condition == Condition::Unreachable {
                 self.restart_peers(&task);

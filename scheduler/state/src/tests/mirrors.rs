@@ -139,8 +139,8 @@ fn set_of(test: &TestState, volume: &str) -> Vec<String> {
     test.state.connected_volumes(claim).iter().map(|claim| claim.path()).collect()
 }
 
-/// Loses the first agent while a database starts there with new volumes, one of which it shares with a web server.
-fn lose_starting_database(has_web_run: bool) -> TestState {
+/// Has a database start on the first agent with new volumes, one of which it shares with a web server.
+fn start_database(has_web_run: bool) -> (TestState, Vec<base::ids::TaskId>) {
     let mut test = TestState::new(0);
     for host in ["source", "target"] {
         let info = AgentInfo { version: "0.5.0".into(), hostname: host.into(), ..info_with_disk() };
@@ -153,9 +153,24 @@ fn lose_starting_database(has_web_run: bool) -> TestState {
     if has_web_run {
         test.report_state(&tasks[1], TaskState::Running);
     }
+    (test, tasks)
+}
+
+fn lose_starting_database(has_web_run: bool) -> TestState {
+    let (mut test, tasks) = start_database(has_web_run);
     test.run(Command::MarkAgentLost { id: test.agent(0) });
     test.run(Command::Expunge { tasks });
     test
+}
+
+#[test]
+fn a_task_that_is_gone_before_it_was_reported_running_keeps_its_new_volumes_together() {
+    for exit in [None, Some(spec::wire::TaskExit { code: None, out_of_memory: false })] {
+        let (mut test, tasks) = start_database(true);
+        test.report(spec::wire::TaskReport { exit, ..test.task_report(&tasks[0], 1, TaskState::Gone) });
+        assert_eq!(test.tasks("/shop/db"), []);
+        assert_eq!(test.state.shared_claim("/shop/wal").map(|claim| claim.has_data), Some(exit.is_some()));
+    }
 }
 
 #[test]

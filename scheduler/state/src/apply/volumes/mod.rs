@@ -12,8 +12,10 @@ use imbl::OrdMap;
 use mutants::Mutant;
 use spec::app::App;
 use spec::task::volumes::VolumeKey;
+use spec::wire::TaskState;
 
 use super::ApplyContext;
+use super::task_endings::Ending;
 use crate::model::{AppEntry, Outcome, Presence, ReplicaRole, State, Task, VolumeClaim, VolumeCopies};
 
 /// The volumes with which the placements of one command can still start tasks of an app. Finding them reads all claims of
@@ -143,13 +145,13 @@ impl ApplyContext<'_> {
     }
 
     /// Keeps the volumes of a task that was removed for the next one. If none has ever run, there is no data, and
-    /// another agent may do better. `has_exited` says that its agent has reported an exit: a short task may end before it is
-    /// reported running.
-    pub(super) fn leave_volumes(&mut self, task: &Task, has_exited: bool) {
-        self.leave_shared_volumes(task, has_exited || task.started_at.is_some());
+    /// another agent may do better. A task with an exit has run, even if it was never reported running.
+    pub(super) fn leave_volumes(&mut self, task: &Task, ending: &Ending) {
+        let has_run = task.started_at.is_some() || ending.exit.is_some();
+        self.leave_shared_volumes(task, has_run, ending.state == TaskState::Gone);
         let Some(claim) = self.state.claim_of(task).filter(|claim| claim.task == task.id) else { return };
         let (key, now) = (claim.key(), self.state.now);
-        let has_data = claim.has_data || task.started_at.is_some() || has_exited;
+        let has_data = claim.has_data || has_run;
         let is_needed = has_data || claim.copies.transfer.is_some();
         if claim.is_released || !is_needed || mutants::is_enabled(Mutant::ForgetVolumes) {
             return self.release_volumes(&key, Disposal::SetAside);

@@ -70,8 +70,8 @@ impl ApplyContext<'_> {
     }
 
     /// Follows the removal of a task. Volumes with which no task has run are given up, since another agent may do better.
-    pub(super) fn leave_shared_volumes(&mut self, task: &Task, has_run: bool) {
-        let may_have_run = task.is_unreachable() && self.state.feature_level().since_0_6();
+    pub(super) fn leave_shared_volumes(&mut self, task: &Task, has_run: bool, is_gone: bool) {
+        let may_have_run = (is_gone || task.is_unreachable()) && self.state.feature_level().since_0_6();
         let claims = self.mounted_claims(task);
         for mut claim in claims.iter().cloned() {
             claim.has_data |= has_run;
