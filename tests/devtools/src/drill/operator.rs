@@ -85,7 +85,10 @@ impl Operator<'_> {
         let (problems, is_serving) = {
             let records = self.witnesses.records();
             let alerts = records.alerts.values().filter(|_| records.streak == 0 && self.tried.is_empty());
-            (Vec::from_iter(alerts.chain(current_problems(&status)).cloned()), records.streak > 0)
+            // As in their messages, the critical ones come first.
+            let mut alerts = Vec::from_iter(alerts);
+            alerts.sort_by_key(|alert| alert["severity"] != "critical");
+            (Vec::from_iter(alerts.into_iter().chain(current_problems(&status)).cloned()), records.streak > 0)
         };
         let pages = problems
             .iter()
@@ -117,6 +120,8 @@ impl Operator<'_> {
         laptop.log("commands.log", &format!("ADVICE {advice}"));
         if let Some(machine) = self.broken.take_if(|_| advice.contains(" off")) {
             laptop.act(&format!("machine {machine} off"))?;
+            // For up to 5 s its agent still counts as answering, and `agents off` asks to try again.
+            pause(6)?;
         }
         let result = laptop.paste(&command);
         if let Err(error) = &result {

@@ -108,7 +108,8 @@ const MOVE: Line =
     on_machines("clusterctl volumes move /shop/data --to {not-db}", "! machine {db} run 'pgrep postgres'");
 const DRAIN: Line = on_machines(
     "clusterctl agents drain {it} --move-volumes --deadline 90s",
-    "! machine {it} run 'docker ps -q | grep .'",
+    // On a dead disk, Docker goes on listing containers whose processes have ended.
+    "! machine {it} run 'docker ps -q | grep -qsf - /proc/[0-9]*/cgroup'",
 );
 const REBOOT: Line = on_machines(
     "machine {it} run 'touch /run/not-rebooted'; clusterctl reboot {it} --force --yes",
