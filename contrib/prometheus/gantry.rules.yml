@@ -106,7 +106,7 @@ groups:
           summary: The disk of {{ $labels.host }} is not responding or cannot be written
           description: >-
             Tasks can neither start nor stop there, and those that are being stopped are not replaced. `clusterctl agents drain
-            {{ $labels.agent }}` starts those elsewhere that can move, and the others keep running.
+            {{ $labels.agent }} --no-wait` starts those elsewhere that can move, and the others keep running.
 
       # Not by the healthy tasks: those of an app that fails at once are healthy for a moment, again and again.
       - alert: GantryAppDown

@@ -19,4 +19,4 @@ tests:
               summary: "The disk of n1 is not responding or cannot be written"
               description: >-
                 Tasks can neither start nor stop there, and those that are being stopped are not replaced. `clusterctl agents drain
-                S1` starts those elsewhere that can move, and the others keep running.
+                S1 --no-wait` starts those elsewhere that can move, and the others keep running.

@@ -111,15 +111,12 @@ fn agent_problems(
         },
     );
     // A drain would prevent the automatic failover of its volumes, whose own problems say what to do.
-    let can_drain = is_disk_silent
-        && !agent.tasks.is_empty()
-        && !agent.is_draining()
-        && state.mirrored_on(&agent.id).is_empty();
+    let can_drain = is_disk_silent && !agent.tasks.is_empty() && state.mirrored_on(&agent.id).is_empty();
     let conditions = conditions.filter_map(|(severity, cause, reason)| {
         let reason = match (cause, reason.clone()?) {
-            // A drain would wait for the run, which can neither finish nor save its work there.
+            // A drain has done what it can, or would wait for a run that can neither finish nor save its work there.
             (ProblemCause::SilentDisk, report)
-                if can_drain && agent.tasks.iter().any(|it| it.run().is_some()) =>
+                if can_drain && (agent.is_draining() || agent.tasks.iter().any(|it| it.run().is_some())) =>
             {
                 let advice = Advice::SwitchOff { command: SuggestedCommand::Off(named()), part: "the disk" };
                 ProblemReason::Machine { report, advice: Some(advice) }

@@ -8,7 +8,8 @@ use state::{Agent, State};
 pub enum SuggestedCommand {
     #[error("clusterctl agents off {}", .0.name)]
     Off(NamedAgent),
-    #[error("clusterctl agents drain {}", .0.name)]
+    /// For a machine on which tasks cannot end, so a wait for that would not either.
+    #[error("clusterctl agents drain {} --no-wait", .0.name)]
     Drain(NamedAgent),
     #[error("clusterctl agents resume {}", .0.name)]
     Resume(NamedAgent),

@@ -329,7 +329,7 @@ async fn a_wait_for_a_slow_disk_of_an_agent_names_both() {
 #[tokio::test]
 async fn a_task_that_cannot_end_for_a_silent_disk_names_the_agent_and_the_way_out() {
     for (fields, expected) in [
-        (json!({}), "`clusterctl agents drain node-1`"),
+        (json!({}), "`clusterctl agents drain node-1 --no-wait`"),
         (json!({"indexed": true}), "`clusterctl agents off node-1`"),
         // No other task may run beside it.
         (
@@ -354,7 +354,7 @@ async fn a_task_that_cannot_end_for_a_silent_disk_names_the_agent_and_the_way_ou
         let of_kind =
             |kind: &str| problems.iter().find(|problem| problem["kind"] == kind).expect("a problem");
         let (problem, of_agent) = (of_kind("app"), of_kind("agent")["reason"].as_str().unwrap());
-        assert!(of_agent.contains("`clusterctl agents drain node-1`"), "{of_agent}");
+        assert!(of_agent.contains("`clusterctl agents drain node-1 --no-wait`"), "{of_agent}");
         assert_eq!(of_kind("agent")["severity"], "critical", "like its alert");
         let queue = leader.get("/v2/queue?extensions=true").await.expect(200);
         for text in [&problem["reason"], &queue["queue"][0]["reason"]] {
@@ -368,6 +368,12 @@ async fn a_task_that_cannot_end_for_a_silent_disk_names_the_agent_and_the_way_ou
         assert_eq!(status["waits"][0]["reason"], reason);
         let advice = status["waits"][0]["advice"].as_str().expect("what to do");
         assert!(advice.contains(expected), "{fields}: {advice}");
+
+        let change = state::SchedulingChange::Drain { timeout_millis: None };
+        leader.propose(Command::SetScheduling { agent: leader.agent(1), change }).await;
+        let status = leader.get("/v1/status").await.expect(200);
+        let problem = status["problems"].as_array().unwrap().iter().find(|it| it["kind"] == "agent").unwrap();
+        assert!(problem["reason"].to_string().contains("`clusterctl agents off node-1`"), "{problem}");
     }
 }
 
@@ -383,7 +389,7 @@ async fn a_container_that_docker_does_not_end_names_the_agent_and_the_way_out() 
     leader.cluster.set_agent_conditions([(leader.agent(1), condition.into())].into());
     for path in ["/v1/status", "/v1/status/a", "/v2/queue?extensions=true"] {
         let answer = leader.get(path).await.expect(200).to_string();
-        for part in ["agent node-1 reports: it hangs", "`clusterctl agents drain node-1`"] {
+        for part in ["agent node-1 reports: it hangs", "`clusterctl agents drain node-1 --no-wait`"] {
             assert!(answer.contains(part), "{path}: {answer}");
         }
     }
