@@ -24,6 +24,8 @@ pub type FailingRoutes = BTreeMap<AppId, VisitorErrors>;
 pub struct VisitorErrors {
     /// When they were first measured.
     pub since: Timestamp,
+    /// When they were last measured.
+    pub(crate) until: Timestamp,
     /// Their share of the requests since then.
     pub percent: u8,
 }
@@ -35,17 +37,22 @@ pub(super) fn find<'a>(
     now: Timestamp,
 ) -> Option<VisitorErrors> {
     let (mut since, mut count, mut requests, mut errors) = (now, 0, 0.0, 0.0);
+    let mut until = None;
     for point in points {
         if since.millis_since(point.at) > IDLE_MILLIS_MAX || point.errors < BAD_SHARE * point.requests {
             break;
         }
         if point.requests > 0.0 {
-            (since, count) = (point.at, count + 1);
+            (since, until, count) = (point.at, until.or(Some(point.at)), count + 1);
             (requests, errors) = (requests + point.requests, errors + point.errors.min(point.requests));
         }
     }
     let is_lasting = count >= POINTS_MIN && (errors * step_millis as f32 / 1000.0).round() >= ERRORS_MIN;
-    is_lasting.then(|| VisitorErrors { since, percent: (100.0 * errors / requests).round() as u8 })
+    is_lasting.then_some(VisitorErrors {
+        since,
+        until: until?,
+        percent: (100.0 * errors / requests).round() as u8,
+    })
 }
 
 #[cfg(test)]

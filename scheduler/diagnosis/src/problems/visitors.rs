@@ -22,6 +22,8 @@ use crate::reasons::ProblemReason;
 const SUSPECT_MILLIS: u64 = 600_000;
 /// Time from the loss of a machine in which its visitors' errors are measured.
 const NOTICED_MILLIS: u64 = 60_000;
+/// Time from the end of an outage in which apps reconnect, and its last errors are measured.
+const RECOVERY_MILLIS: u64 = 45_000;
 /// From this share of errors on, the app counts as down.
 const DOWN_PERCENT: u8 = 90;
 /// From this share on, a release is clearly worse than the one before, which had less than a tenth.
@@ -33,18 +35,20 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             |entry: &&_| AppEntry::unfinished_instances(entry) > 0 && view.state.maintenance_of(id).is_none();
         let entry = view.state.app(id).map(|entry| &**entry).filter(is_open)?;
         let (percent, since) = (errors.percent, errors.since);
-        let reason = match suspect(view.state, view.agents, view.volume_findings, entry, since, view.now) {
-            Some(Suspect::Release(group, release)) => {
-                let change = format!("release {}", release.number);
-                ProblemReason::ErrorsSinceChange { percent, change, target: group.to_string() }
-            }
-            Some(Suspect::Change) => ProblemReason::ErrorsSinceChange {
-                percent,
-                change: "its last change".to_owned(),
-                target: id.to_string(),
-            },
-            None => ProblemReason::VisitorErrors { percent },
-        };
+        let is_over = has_recovered(view.state, view.agents, &GroupId::of_app(id), errors);
+        let reason =
+            match suspect(view.state, view.agents, view.volume_findings, entry, since, is_over, view.now) {
+                Some(Suspect::Release(group, release)) => {
+                    let change = format!("release {}", release.number);
+                    ProblemReason::ErrorsSinceChange { percent, change, target: group.to_string() }
+                }
+                Some(Suspect::Change) => ProblemReason::ErrorsSinceChange {
+                    percent,
+                    change: "its last change".to_owned(),
+                    target: id.to_string(),
+                },
+                None => ProblemReason::VisitorErrors { percent },
+            };
         let severity = if percent >= DOWN_PERCENT { Severity::Critical } else { Severity::Warning };
         let problem =
             Problem::new(severity, ProblemKind::Route, id.to_string(), ProblemCause::VisitorErrors, reason);
@@ -83,22 +87,44 @@ fn last_change(state: &State, entry: &AppEntry) -> Timestamp {
 fn has_lost_its_data(state: &State, group: &GroupId, change: Timestamp, since: Timestamp) -> bool {
     let has_served = |task: &Arc<state::Task>| task.is_serving() && task.served_millis(since) > Some(0);
     !group.is_root()
-        && state.apps_in(group.as_str()).any(|entry| {
-            let is_service = entry.unfinished_instances() > 0 && entry.app.schedule.is_none();
-            is_service
-                && entry.app.has_local_data()
+        && services(state, group).any(|entry| {
+            entry.app.has_local_data()
                 && last_change(state, entry) < change
                 && !state.tasks_of(&entry.app.id).any(has_served)
         })
 }
 
-/// There is none if the loss of a machine or a database explains the errors better.
+/// Whether the errors have gone on although every service of the group was serving.
+fn has_recovered(
+    state: &State,
+    agents: &ObservedConditions,
+    group: &GroupId,
+    errors: &VisitorErrors,
+) -> bool {
+    let has_served = |task: &Arc<state::Task>| {
+        task.is_serving()
+            && agents.silent_seconds(&task.agent).is_none()
+            && task.served_millis(errors.until) >= Some(RECOVERY_MILLIS)
+    };
+    errors.until.millis_since(errors.since) >= RECOVERY_MILLIS
+        && services(state, group).all(|entry| state.tasks_of(&entry.app.id).any(has_served))
+}
+
+/// Returns the apps of a group that should be running.
+fn services<'s>(state: &'s State, group: &'s GroupId) -> impl Iterator<Item = &'s Arc<AppEntry>> {
+    state
+        .apps_in(group.as_str())
+        .filter(|entry| entry.unfinished_instances() > 0 && entry.app.schedule.is_none())
+}
+
+/// There is none if the loss of a machine or a database explains the errors better, unless that outage `is_over`.
 fn suspect<'s>(
     state: &'s State,
     agents: &ObservedConditions,
     findings: &[(VolumeKey, VolumeFinding)],
     entry: &AppEntry,
     since: Timestamp,
+    is_over: bool,
     now: Timestamp,
 ) -> Option<Suspect<'s>> {
     let group = GroupId::of_app(&entry.app.id);
@@ -106,13 +132,13 @@ fn suspect<'s>(
         *finding == VolumeFinding::Missing
             && if group.is_root() { key.owner_id() == entry.app.id.as_str() } else { key.is_in(&group) }
     };
-    if has_lost_a_machine(state, agents, &group, since) || findings.iter().any(is_missing) {
+    if !is_over && has_lost_a_machine(state, agents, &group, since) || findings.iter().any(is_missing) {
         return None;
     }
     let is_suspect = |version: Timestamp| {
         version <= since
             && since.millis_since(version) <= SUSPECT_MILLIS
-            && !has_lost_its_data(state, &group, version, since)
+            && (is_over || !has_lost_its_data(state, &group, version, since))
     };
     let own = last_change(state, entry);
     match state.releases_of_group(&group).last().filter(|release| !group.is_root() && release.version >= own)
@@ -147,7 +173,8 @@ pub fn rollbacks_for_visitors(
     };
     let rollback = |entry: &Arc<AppEntry>, errors: &VisitorErrors| {
         let message = format!("{}% of the requests to {} got an error", errors.percent, entry.app.id);
-        match suspect(state, agents, findings, entry, errors.since, now)? {
+        // After an outage a person decides: the data may be what is wrong.
+        match suspect(state, agents, findings, entry, errors.since, false, now)? {
             Suspect::Release(group, release) => {
                 let changed =
                     state.apps_below(group.as_str()).filter(|it| last_change(state, it) == release.version);
@@ -201,8 +228,16 @@ mod tests {
     fn neither_a_restart_nor_a_database_that_is_down_is_a_reason_to_roll_back() {
         let is_blamed_with = |test: &TestState, findings: &[_]| {
             let now = Timestamp::from_millis(test.at + 1);
-            suspect(&test.state, &ObservedConditions::default(), findings, test.entry("/shop/web"), now, now)
-                .is_some()
+            suspect(
+                &test.state,
+                &ObservedConditions::default(),
+                findings,
+                test.entry("/shop/web"),
+                now,
+                false,
+                now,
+            )
+            .is_some()
         };
         let is_blamed = |test: &TestState| is_blamed_with(test, &[]);
         let missing = |app| [(VolumeKey::first_of(app), VolumeFinding::Missing)];
@@ -222,6 +257,33 @@ mod tests {
         test.complete_all();
         test.settle(vec![state::testing::cluster::resident(json!({"id": "/shop/db"}))]);
         assert!(!release(&mut test, "third"));
+    }
+
+    #[test]
+    fn a_release_is_blamed_for_errors_that_outlast_the_outage_of_a_database() {
+        let (mut test, mut info) = (TestState::new(0), state::testing::cluster::info(10_000));
+        info.version = "0.5.0".into();
+        test.run(Command::RegisterAgent { id: None, info });
+        let mount = json!({"name": "data", "target": "/data"});
+        let db =
+            json!({"id": "/shop/db", "container": {"docker": {"image": "db"}}, "sharedVolumes": [mount]});
+        test.settle(vec![spec::app::create(&db, &spec::validation::features::Features::default()).unwrap()]);
+        for cmd in ["good", "wrong"] {
+            test.advance(1_000);
+            test.settle(vec![app("/shop/web", json!({"cmd": cmd, "instances": 1}))]);
+        }
+        test.start_task("/shop/web", 0, 31_000);
+        let (since, group) = (test.state.now.plus_seconds(1), GroupId::parse("/shop").unwrap());
+        let is_blamed_after = |test: &TestState, seconds| {
+            let (agents, now) = (ObservedConditions::default(), since.plus_seconds(300));
+            let errors = VisitorErrors { since, until: since.plus_seconds(seconds), percent: 100 };
+            let is_over = has_recovered(&test.state, &agents, &group, &errors);
+            suspect(&test.state, &agents, &[], test.entry("/shop/web"), since, is_over, now).is_some()
+        };
+        assert!(!is_blamed_after(&test, 120));
+        test.advance(60_000);
+        test.start_task("/shop/db", 0, 31_001);
+        assert!(!is_blamed_after(&test, 75) && is_blamed_after(&test, 120));
     }
 
     #[test]
