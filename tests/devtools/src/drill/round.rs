@@ -64,10 +64,6 @@ impl<'a> Site<'a> {
         }
 
         let is_fatal = plan.mishap.is_some_and(|mishap| mishap.end == Ending::Replacement);
-        if is_fatal && super::is_upgrade(plan) && !left.is_empty() {
-            // The last release may still run, and for a dead disk it advises a drain that never ends.
-            witnesses.laptop.act(&format!("machine {it} off"))?;
-        }
         let mut operator = Operator { witnesses, broken: is_fatal.then_some(it), tried: BTreeSet::new() };
         let is_fit =
             self.recover(&mut operator, left, plan.action.map_or(&[], |action| action.then), &cast)?;
