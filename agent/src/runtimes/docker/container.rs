@@ -435,7 +435,7 @@ where
 }
 
 /// Exit code of a process that SIGKILL has ended: the signal of the kernel when memory is used up.
-const KILLED: i32 = 137;
+pub(super) const KILLED: i32 = 137;
 
 /// Longest time for which Docker may not know yet that the kernel has ended a container for its memory, and the pause
 /// between two questions. Docker hears of the end and of its cause from two senders, in any order.

@@ -21,6 +21,7 @@ mod files_user;
 mod foreign_files;
 mod image_store;
 mod images;
+mod kernel_log;
 mod log;
 mod mesos;
 mod network;
@@ -97,6 +98,7 @@ pub struct DockerRuntime {
     meter: TaskMeter,
     /// Processes that were killed for memory in containers that run on.
     memory_kills: Mutex<HashMap<TaskId, SeenKills>>,
+    kernel_log: Mutex<kernel_log::KernelLog>,
     /// Where the Engine keeps images and containers; the first one has the images.
     storage_dirs: Vec<PathBuf>,
     logs: log::ContainerLogs,
@@ -150,6 +152,7 @@ impl DockerRuntime {
             known: Mutex::default(),
             meter: TaskMeter::default(),
             memory_kills: Mutex::default(),
+            kernel_log: Mutex::new(kernel_log::KernelLog::from_now()),
             bridge_findings: Mutex::default(),
             data_dir_id: data_dir_id.to_owned(),
             container_network: tokio::sync::watch::Sender::new(ContainerNetwork::Unavailable(
@@ -591,7 +594,12 @@ impl Runtime for DockerRuntime {
             .await;
         }
         exit.engine_stopped &= !self.engine.keeps_containers;
-        if !self.known(task).is_some_and(|known| known.is_killed) {
+        let known = self.known(task);
+        let has_exceeded = known.as_ref().is_some_and(|known| {
+            self.kernel_log.lock().unwrap_or_else(PoisonError::into_inner).take_kills(&known.id)
+        });
+        if !known.is_some_and(|known| known.is_killed) {
+            exit.out_of_memory |= has_exceeded && exit.code == Some(container::KILLED);
             let inspect = || async {
                 match self.inspect(task).await.ok()?.status {
                     RunStatus::Exited(exit) => Some(exit),
