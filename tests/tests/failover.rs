@@ -102,6 +102,25 @@ fn a_manual_failover_says_what_it_loses_and_the_old_machine_keeps_that() -> anyh
 
 #[test]
 fn a_project_is_drained_to_its_mirrors_and_fails_over_with_all_connected_volumes() -> anyhow::Result<()> {
+    fail_over_a_project(|cluster, machine| cluster.destroy(machine))
+}
+
+#[test]
+fn up_names_the_loss_of_a_failover_that_it_sets_off() -> anyhow::Result<()> {
+    fail_over_a_project(|cluster, machine| {
+        cluster.run(&["compose", "down"])?;
+        cluster.destroy(machine)?;
+        for is_news in [true, false] {
+            let output = cluster.clusterctl(&["compose", "up", "-d"])?.output()?;
+            let said = String::from_utf8(output.stderr)?;
+            assert!(output.status.success(), "{said}");
+            assert_eq!(said.contains("volume /shop/data: it failed over at"), is_news, "{said}");
+        }
+        Ok(())
+    })
+}
+
+fn fail_over_a_project(lose: fn(&mut SeparateMachines, usize) -> anyhow::Result<()>) -> anyhow::Result<()> {
     const PROJECT: &str = "name: shop
 x-mirror: {everySeconds: 2, maxPauseMillis: 60000}
 x-failover: {leaseSeconds: 15}
@@ -139,7 +158,7 @@ volumes: {data: {}, wal: {}}
         assert_eq!(fs::read_to_string(promoted.join("data/rows"))?, "row\nmoved\n");
 
         let third = fresh_mirror(&cluster)?["host"].take();
-        cluster.destroy(second)?;
+        lose(&mut cluster, second)?;
         wait_for("the failover", || Ok(volume(&cluster)?["host"] == third))?;
         assert_eq!(in_app(&cluster, "/shop/db", "cat /data/rows")?, "row\nmoved\n");
         assert_eq!(in_app(&cluster, "/shop/dump", "cat /wal/log")?, "entry\n");

@@ -238,6 +238,7 @@ pub async fn run(
     } else if !args.is_for_run {
         releases::advise_rollback(master, &project.name, answer.version).await;
     }
+    report_failovers(master, &deployed.group, answer.version).await;
     network::report_shared(master, &project.name, &deployed.group).await;
     releases::report(master, &deployed, &answer, &mut result).await?;
     if output == Output::Json {
@@ -253,6 +254,20 @@ pub async fn run(
         );
     }
     Ok(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Prints what has happened to the project's volumes since a release. Starting a project sets off a failover that was due while it was down.
+async fn report_failovers(master: &MasterClient, group: &str, released_at: Timestamp) {
+    let Ok(api::ClusterStatus { problems, .. }) = master.get("/v1/status").await else { return };
+    for it in problems {
+        if it.kind == "volume"
+            && it.severity == "notice"
+            && it.name.starts_with(&format!("{group}/"))
+            && it.since >= Some(released_at)
+        {
+            local::warn(&format!("volume {}: {}", it.name, it.reason));
+        }
+    }
 }
 
 fn is_stopped(task: &api::TaskInfo) -> bool {

@@ -18,13 +18,10 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             .lost_period
             .filter(|[_, at]| view.now.millis_since(*at) < FAILOVER_SHOWN_MILLIS)?;
         let reason = ProblemReason::Mirror(MirrorProblem::FailedOver { from, at });
-        Some(Problem::new(
-            Severity::Notice,
-            ProblemKind::Volume,
-            key.owner_id().to_owned(),
-            ProblemCause::Failover,
-            reason,
-        ))
+        let name = key.owner_id().to_owned();
+        let problem =
+            Problem::new(Severity::Notice, ProblemKind::Volume, name, ProblemCause::Failover, reason);
+        Some(Problem { since: Some(at), ..problem })
     }))
 }
 
