@@ -23,7 +23,11 @@ fn commands(advice: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the time from which a piece of advice says that writes will be lost.
 fn announced_loss(advice: &str) -> Option<Timestamp> {
-    advice.split_once("writes since ")?.1.split_inclusive('Z').next()?.parse().ok()
+    time_after(advice, "writes since ")
+}
+
+pub(super) fn time_after(text: &str, words: &str) -> Option<Timestamp> {
+    text.split_once(words)?.1.split_inclusive('Z').next()?.parse().ok()
 }
 
 /// Returns the advice of a command that has rightly refused to give up a copy of a volume.

@@ -35,10 +35,12 @@ pub(super) struct Line {
     pub proof: &'static str,
     /// Whether failing is right. Other commands are repeated once the cluster has recovered.
     pub must_fail: bool,
+    /// The refusal that says that an interrupted attempt has done the work. The proof is due all the same.
+    pub done_before: Option<&'static str>,
 }
 
 pub(super) const fn line(command: &'static str, effect: Effect) -> Line {
-    Line { command, effect, proof: "true", must_fail: false }
+    Line { command, effect, proof: "true", must_fail: false, done_before: None }
 }
 
 const fn on_machines(command: &'static str, proof: &'static str) -> Line {
@@ -104,8 +106,10 @@ const RESTORE: Line = line("sleep 5; clusterctl backups restore /shop", Effect::
 const REHEARSE: Line = line("rehearse {spare}", Effect::Machines);
 const DOWN: Line = Line { proof: "! visit /versions -f", ..line("clusterctl compose down", Effect::Down) };
 const REOPEN: Line = line("clusterctl compose up", Effect::Up);
-const MOVE: Line =
-    on_machines("clusterctl volumes move /shop/data --to {not-db}", "! machine {db} run 'pgrep postgres'");
+const MOVE: Line = Line {
+    done_before: Some("is on {not-db} already"),
+    ..on_machines("clusterctl volumes move /shop/data --to {not-db}", "! machine {db} run 'pgrep postgres'")
+};
 const DRAIN: Line = on_machines(
     "clusterctl agents drain {it} --move-volumes --deadline 90s",
     // On a dead disk, Docker goes on listing containers whose processes have ended.

@@ -4,7 +4,7 @@ use anyhow::Context;
 use base::time::Timestamp;
 
 use super::laptop::{now, pause};
-use super::operator::gist;
+use super::operator::{gist, time_after};
 use super::rules::{self, Finding, Period, Release, Rule};
 use super::steps::{Effect, Line, RELEASE, Secrets};
 use super::witnesses::{ALERTS_ADDRESS, Witnesses};
@@ -90,6 +90,13 @@ impl<'a> Team<'a> {
         let versions = format!("{} {} {}", release.code, release.key, release.password);
         let command = filled(line.command, cast).replace("{versions}", &versions);
         let result = witnesses.laptop.act(&command);
+        let printed = result.as_ref().map_or_else(ToString::to_string, Clone::clone);
+        if line.effect == Effect::Up {
+            let from = time_after(&printed, "Writes between ");
+            witnesses.records().announced_losses.extend(from.map(|from| Period(from, now())));
+        }
+        let is_done = line.done_before.is_some_and(|refusal| printed.contains(&filled(refusal, cast)));
+        let result = if is_done { Ok(printed) } else { result };
         match (line.effect, result.is_ok()) {
             (Effect::Release(_), true) => self.previous = std::mem::replace(&mut self.current, vec![release]),
             (Effect::Release(_), false) => self.current.push(release),
