@@ -74,6 +74,17 @@ impl Database {
     }
 }
 
+#[test]
+fn a_volume_that_was_restored_before_any_task_ran_has_nothing_to_revert_to() {
+    let mut db = Database::new();
+    db.test.deploy(vec![App { id: id("/new"), ..resident(json!({"instances": 1})) }]);
+    db.volume = VolumeKey::of_instance(&db.test.place("/new", 1, &[31_001])[0].instance);
+    db.transfer(1, VolumeTransferKind::Restore, 1);
+    assert_eq!(db.begin(2, VolumeTransferKind::Revert, 1), Err(VolumeRefusal::NoPrevious));
+    // The task may have written without a report.
+    assert_eq!(db.former(), [(0, false)]);
+}
+
 /// Restores one volume and holds it for another restore. The backup of a second one fails.
 pub(super) fn use_transfers(test: &mut TestState) {
     test.run(Command::RegisterAgent {

@@ -183,7 +183,9 @@ impl ApplyContext<'_> {
         let claim = self.state.volumes.get(&claim.key()).cloned().ok_or(VolumeRefusal::NoVolume)?;
         let mut claim = Arc::unwrap_or_clone(claim);
         // A volume that is filled before its first task has nothing to go back to.
-        if claim.has_data || claim.shared_id().is_none() || !self.state.feature_level().since_0_5() {
+        let level = self.state.feature_level();
+        let skips_empty = if claim.shared_id().is_some() { level.since_0_5() } else { level.since_0_6() };
+        if claim.has_data || !skips_empty {
             claim.copies.previous.push(claim.current_copy());
         }
         // Older agents leave out extended attributes and special files.
