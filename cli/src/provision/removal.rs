@@ -298,7 +298,7 @@ impl<'a> Removal<'a> {
         }
         let cluster = Cluster::connect(client, false)?;
         self.report(if self.successor.is_some() { "replaced" } else { "removed" });
-        let settings: IngressSettingsInfo = cluster.call(Method::GET, "/v1/ingress", None)?;
+        let settings: IngressSettingsInfo = cluster.call(Method::GET, "/v1/ingress?embed=hookJob", None)?;
         let outside = |it: &MachineInfo| {
             if it.public_ips.is_empty() { it.ip.clone() } else { it.public_ips.join(" and ") }
         };

@@ -1,4 +1,4 @@
-//! Upgrades the last release while it mirrors one volume and moves another, goes back, and upgrades again.
+//! Upgrades the last release while it mirrors one volume and moves another, goes back, and upgrades again. Its client keeps working.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -75,4 +75,26 @@ fn an_upgrade_from_the_last_release_and_its_rollback_keep_mirrors_moves_and_back
     db.expect_rows("step 4")?;
     db.run("backups restore /db")?;
     db.expect_rows("saved")
+}
+
+#[test]
+fn after_an_upgrade_from_the_last_release_its_client_reads_every_list() -> anyhow::Result<()> {
+    let (old, target) = (last_release()?, tempfile::tempdir()?);
+    let mut db = Database::on(ProcessCluster::new()?, "saved")?;
+    db.back_up(target.path())?;
+    db.mirror("1s")?;
+    db.run("run --name edge --cpus 0.1 --checkpoint state --checkpoint-marker state/done -- true")?;
+    assert!(db.run("ingress set --hook-job edge")?.contains("edge"));
+
+    db.cluster.program = Some(old);
+    assert!(db.run("ingress set --trusted-proxies 127.0.0.0/8")?.contains("127.0.0.0/8"));
+    let lists = "acme show,agents,apps,audit,backups list,compose ls,deployments,images list,ingress show,jobs,\
+        log-shipping show,logs /db,masters,network status,notify list,policy show,queue,quota list,routes,runs,\
+        secret list,show /db,tasks,token list,usage,versions /db,volumes,volumes copies";
+    for list in lists.split(',') {
+        db.run(list)?;
+    }
+    db.cluster.program = None;
+    assert!(db.run("ingress show")?.contains("edge"));
+    Ok(())
 }

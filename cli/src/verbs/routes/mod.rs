@@ -58,7 +58,7 @@ pub fn page_lines(list: &RouteList) -> Vec<String> {
 
 /// Runs a verb below `ingress`.
 pub async fn ingress(master: &MasterClient, output: Output, verb: IngressVerb) -> anyhow::Result<()> {
-    let path = "/v1/ingress";
+    let path = "/v1/ingress?embed=hookJob";
     let mut settings: Value = master
         .get_optional(path)
         .await?

@@ -22,8 +22,11 @@ use crate::responses::response;
 const SETTINGS_SINCE: u16 = 10;
 
 /// `GET /v1/ingress`.
-pub(crate) async fn show(api: &ApiContext) -> ApiResult {
-    Ok(response::ok(&ingress_settings(&api.cluster.state())))
+pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let mut settings = ingress_settings(&api.cluster.state());
+    // Released clients reject a key that they don't know in this answer, so a new one must be asked for.
+    settings.hook_job.take_if(|_| request.query.get_all("embed").all(|part| part != "hookJob"));
+    Ok(response::ok(&settings))
 }
 
 /// `PATCH /v1/ingress`.
@@ -32,7 +35,7 @@ pub(crate) async fn change(api: &ApiContext, request: &ApiRequest, body: &Bytes)
         .map_err(|error| ApiError::unprocessable(format!("The settings are not valid: {error}")))?;
     let settings = changed(api.cluster.unrestricted(), change).map_err(ApiError::unprocessable)?;
     changes::execute(api, Command::Certificates(CertificateCommand::SetIngress(settings))).await?;
-    show(api).await
+    show(api, request).await
 }
 
 fn changed(cluster: &MasterContext, change: IngressSettingsInfo) -> Result<IngressSettings, String> {

@@ -68,6 +68,8 @@ pub(super) const EMBED_GROUP: Field = Field(
     Choice(&["group.groups", "group.apps", "group.pods", "apps.tasks", "apps.counts"]),
     "Only these parts.",
 );
+pub(super) const EMBED_HOOK_JOB: Field =
+    Field("embed[]", Choice(&["hookJob"]), "Adds the hook job to the answer.");
 pub(super) const EMBED_JOB: Field = Field(
     "embed[]",
     Choice(&["activeRuns", "history", "historySummary", "schedules"]),

@@ -34,10 +34,11 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     Route::new(Routes, "/v1/ingress", OF_SETTINGS, &[
         read(Barrier, Measured, "Shows the trusted proxies, the host of the API and the hook job.",
-            |call| Box::pin(ingress_settings::show(call.api))).query(&[STALE]).returns::<api::IngressSettingsInfo>(),
+            |call| Box::pin(ingress_settings::show(call.api, call.request)))
+            .query(&[EMBED_HOOK_JOB, STALE]).returns::<api::IngressSettingsInfo>(),
         change("PATCH", Barrier, Measured, &[], "Changes them on every ingress.",
             |call| Box::pin(ingress_settings::change(call.api, call.request, call.body)))
-            .takes::<api::IngressSettingsInfo>().returns::<api::IngressSettingsInfo>(),
+            .query(&[EMBED_HOOK_JOB]).takes::<api::IngressSettingsInfo>().returns::<api::IngressSettingsInfo>(),
     ]),
     Route::new(Routes, "/v1/acme", OF_SETTINGS, &[
         read(Barrier, Measured, "Shows whether certificates are ordered, and from which authority.",
