@@ -136,8 +136,12 @@ fn suspect<'s>(
         return None;
     }
     let is_suspect = |version: Timestamp| {
-        version <= since
-            && since.millis_since(version) <= SUSPECT_MILLIS
+        if version > since {
+            // An outage that was under way has hidden when the errors of this change began.
+            let before = Timestamp::from_millis(version.millis().saturating_sub(RECOVERY_MILLIS));
+            return is_over && has_lost_its_data(state, &group, version, before.max(since));
+        }
+        since.millis_since(version) <= SUSPECT_MILLIS
             && (is_over || !has_lost_its_data(state, &group, version, since))
     };
     let own = last_change(state, entry);
@@ -274,16 +278,24 @@ mod tests {
         }
         test.start_task("/shop/web", 0, 31_000);
         let (since, group) = (test.state.now.plus_seconds(1), GroupId::parse("/shop").unwrap());
-        let is_blamed_after = |test: &TestState, seconds| {
+        let is_blamed_after = |test: &TestState, since: Timestamp, seconds| {
             let (agents, now) = (ObservedConditions::default(), since.plus_seconds(300));
             let errors = VisitorErrors { since, until: since.plus_seconds(seconds), percent: 100 };
             let is_over = has_recovered(&test.state, &agents, &group, &errors);
             suspect(&test.state, &agents, &[], test.entry("/shop/web"), since, is_over, now).is_some()
         };
-        assert!(!is_blamed_after(&test, 120));
+        // The errors began after the release, or before it.
+        let starts =
+            [since, Timestamp::from_millis(test.entry("/shop/web").app.config_version().millis() - 1)];
+        assert!(!starts.iter().any(|since| is_blamed_after(&test, *since, 120)));
         test.advance(60_000);
         test.start_task("/shop/db", 0, 31_001);
-        assert!(!is_blamed_after(&test, 75) && is_blamed_after(&test, 120));
+        for since in starts {
+            assert!(!is_blamed_after(&test, since, 75) && is_blamed_after(&test, since, 120));
+        }
+        test.advance(60_000);
+        test.settle(vec![app("/shop/web", json!({"cmd": "no cure", "instances": 1}))]);
+        assert!(!is_blamed_after(&test, since, 240), "the errors had outlasted the outage without it");
     }
 
     #[test]
