@@ -54,14 +54,18 @@ impl RouteVersions {
     }
 
     /// Forgets the versions that none of the ingresses with these reports has any more, and adds the former backends that they
-    /// use to `draining`. Returns the last log index whose table all of them have, if there are any.
+    /// use to `draining`. Returns the last log index whose table all of them have, if there are any. An ingress whose report is
+    /// awaited may use every former backend.
     pub(super) fn confirm(
         &mut self,
         reports: &[&IngressReport],
+        is_any_awaited: bool,
         draining: &mut BTreeSet<SocketAddr>,
     ) -> Option<u64> {
         let oldest = reports.iter().map(|report| report.version).min().unwrap_or(self.publisher.version);
-        self.removed.retain(|_, version| *version > oldest && !mutants::is_enabled(Mutant::KillListed));
+        self.removed.retain(|_, version| {
+            (is_any_awaited || *version > oldest) && !mutants::is_enabled(Mutant::KillListed)
+        });
         self.indexes.retain(|version, _| *version >= oldest);
         draining.extend(reports.iter().flat_map(|report| &report.draining).chain(self.removed.keys()));
         (!reports.is_empty()).then(|| self.indexes.get(&oldest).copied().unwrap_or(0))

@@ -150,9 +150,12 @@ impl TableFeed {
         round.updates = input.subscribers.iter().map(|(_, subscriber)| self.updates(subscriber)).collect();
         let (on_demand, own): (Vec<_>, Vec<_>) =
             round.ingresses.values().map(Arc::as_ref).partition(|report| report.is_on_demand);
-        round.ingress_index = self.routes.confirm(&own, &mut round.backends.draining);
-        self.ports.confirm(&on_demand, &mut round.backends.draining);
-        if !round.ingresses.is_empty() {
+        // An ingress serves on with its last table while its agent restarts, or looks for a new leader.
+        let mut expected = input.state.ingress_agents().filter(|agent| !agent.names_withdrawn);
+        let is_any_awaited = expected.any(|agent| !round.ingresses.contains_key(&agent.id));
+        round.ingress_index = self.routes.confirm(&own, is_any_awaited, &mut round.backends.draining);
+        self.ports.confirm(&on_demand, false, &mut round.backends.draining);
+        if is_any_awaited || !round.ingresses.is_empty() {
             round.backends.listed = self.routes.listed.clone();
         }
         round

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use feed::{Replica, RouteRow};
 use routes::{HttpRoute, WeightedBackend};
+use state::testing::cluster::{TestState, info};
 
 use super::*;
 
@@ -66,9 +67,33 @@ fn a_removed_backend_is_in_use_until_every_ingress_has_the_table_and_no_traffic_
         let slow = IngressReport { version, draining, ..IngressReport::default() };
         let fast = IngressReport { version: 2, ..IngressReport::default() };
         let mut used = BTreeSet::new();
-        (versions.confirm(&[&slow, &fast], &mut used), Vec::from_iter(used))
+        (versions.confirm(&[&slow, &fast], false, &mut used), Vec::from_iter(used))
     };
     assert_eq!(draining(1, &[]), (Some(10), vec![address(2)]));
     assert_eq!(draining(2, &[2]), (Some(30), vec![address(2)]));
     assert_eq!(draining(2, &[]), (Some(30), Vec::new()));
+}
+
+#[test]
+fn an_ingress_that_has_not_reported_uses_removed_backends_until_its_machine_is_given_up() {
+    let (mut test, mut info) = (TestState::new(0), info(1_000));
+    info.outside.ingress = Some(address(80));
+    test.run(Command::RegisterAgent { id: None, info });
+    let mut feed = TableFeed::default();
+    replace(&mut feed.routes, table([1, 2]), 10);
+    replace(&mut feed.routes, table([1]), 20);
+    let mut used = |state: &State| {
+        let round = feed.round(&FeedInput {
+            state: Arc::new(state.clone()),
+            subscribers: &[],
+            scope: RoutingScope::Declared,
+            is_network_on_demand: false,
+            certify: &|_| (),
+            has_key: true,
+        });
+        Vec::from_iter(round.backends.listed.union(&round.backends.draining).map(SocketAddr::port))
+    };
+    assert_eq!(used(&test.state), [1, 2]);
+    test.run(Command::WithdrawNames { agents: vec![test.agent(0)], withdrawn: true });
+    assert!(used(&test.state).is_empty());
 }

@@ -101,6 +101,11 @@ impl TableLeader {
         let mut subscribers = Vec::from_iter(
             self.sessions.iter().map(|((agent, _), session)| (agent.clone(), session.subscriber.clone())),
         );
+        // The ingresses that this run leaves out are never behind.
+        let mut prompt = Subscriber::default();
+        prompt.ingress = Some(Arc::new(IngressReport { version: u64::MAX, ..IngressReport::default() }));
+        let left_out = state.agents.keys().filter(|&id| !self.sessions.contains_key(&(id.clone(), true)));
+        subscribers.extend(left_out.map(|id| (id.clone(), prompt.clone())));
         let round = self.feed.round(&FeedInput {
             state: state.clone(),
             subscribers: &subscribers,
@@ -291,16 +296,17 @@ fn sort_tasks(backends: &mut Vec<WeightedBackend>, alive: &mut Option<Vec<Socket
     alive.take_if(|alive| alive.iter().eq(backends.iter().map(|backend| &backend.address)));
 }
 
-/// Sorts the lists whose order has no meaning.
+/// Sorts the lists whose order has no meaning. As in [`sort_tasks`], two tasks with one address are one backend.
 fn sorted_network(mut table: NetworkTable) -> NetworkTable {
     table.machines.sort();
     table.apps.iter_mut().for_each(|app| app.backends.sort());
     table.services.sort_by_key(|service| service.address);
-    for service in &mut table.services {
-        service.tcp.values_mut().chain(service.udp.values_mut()).for_each(|backends| backends.sort());
-    }
     table.direct_ports.retain(|direct| !direct.backends.is_empty());
     table.direct_ports.sort_by_key(|direct| direct.port);
-    table.direct_ports.iter_mut().for_each(|direct| direct.backends.sort());
+    let of_services = table.services.iter_mut().flat_map(|it| it.tcp.values_mut().chain(it.udp.values_mut()));
+    for backends in of_services.chain(table.direct_ports.iter_mut().map(|direct| &mut direct.backends)) {
+        backends.sort();
+        backends.dedup();
+    }
     table
 }
