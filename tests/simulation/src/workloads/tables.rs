@@ -151,7 +151,9 @@ impl TableLeader {
         let is_killed = |task: &Task| task.goal != Goal::Running && !task.kill_delayed;
         for task in self.state.tasks.values().filter(|task| task.kill_delayed && is_site(task)) {
             let is_early = |now: &&Arc<Task>| {
-                is_killed(now) && state.now.millis_since(task.condition_since) < PROMISED_DELAY_MILLIS
+                // If the cluster's time was set back meanwhile, so was the start of the delay.
+                let since = task.condition_since.min(now.condition_since);
+                is_killed(now) && state.now.millis_since(since) < PROMISED_DELAY_MILLIS
             };
             let (Some(_), Some(agent)) = (
                 state.tasks.get(&task.id).filter(is_early),
