@@ -1,6 +1,6 @@
 //! Finds transfers that keep a task stopped or have failed, and copies of volumes that wait for a person.
 
-use state::{State, VolumeTransferKind, short_task};
+use state::{Presence, State, VolumeTransferKind, short_task};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
 use crate::measured::volume_copies::SetAsideCopy;
@@ -53,7 +53,11 @@ pub fn changed_files(copies: &[SetAsideCopy], app: &str) -> Option<ProblemReason
 /// Returns one problem for each owner, which names the copy that it needs or else its newest.
 fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     view.set_aside.chunk_by(|one, other| one.owner_name() == other.owner_name()).filter_map(move |copies| {
-        let waiting = || copies.iter().filter(|copy| copy.expires_at.is_none());
+        // Nobody can fetch, use or delete a copy on a lost machine. It is named again when its agent returns.
+        let is_in_reach = |copy: &SetAsideCopy| {
+            view.state.agents.get(&copy.agent).is_some_and(|agent| agent.presence != Presence::Lost)
+        };
+        let waiting = || copies.iter().filter(|copy| copy.expires_at.is_none() && is_in_reach(copy));
         let (severity, first) =
             waiting().map(|copy| (severity(copy), copy)).min_by_key(|(severity, _)| *severity)?;
         let copy = first.id();
@@ -62,7 +66,9 @@ fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let others = waiting().count() - 1;
         let reason = match first.volume {
             _ if first.is_offered => ProblemReason::CopyOffered { copy, host, written_at },
-            _ if first.stored.label.writes.is_some() => changed_files(copies, first.owner_name())?,
+            _ if first.stored.label.writes.is_some() => {
+                changed_files(&Vec::from_iter(waiting().cloned()), first.owner_name())?
+            }
             _ if let Some(emptied) = first.stored.label.emptied.clone() => {
                 let command = command_to_recover(view.state, first, emptied.is_whole);
                 ProblemReason::Emptied { copy, host, names: emptied.names, command, others }
