@@ -23,6 +23,7 @@ mod releases;
 mod restart_policies;
 mod room;
 mod runs;
+mod set_aside;
 mod settled;
 mod shared_volumes;
 mod single;

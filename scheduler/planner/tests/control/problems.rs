@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::ids::{GroupId, KeyId};
-use diagnosis::measured::volume_copies::{SetAsideCopy, set_aside_copies};
+use diagnosis::measured::volume_copies::SetAsideCopy;
 use diagnosis::problems::{ClusterView, Problem, ProblemCause, Severity, problems};
 use diagnosis::waits::{WaitCause, app_waits};
 use keys::AuthorityRecord;
@@ -12,7 +12,6 @@ use spec::policy::{GroupLimits, Policy};
 use spec::task::image_pull::{progress_text, retry_text};
 use spec::task::runtime::RuntimeKind;
 use spec::wire::MachineConditions;
-use spec::wire::volume_copies::{CopyContent, CopyLabel, StoredCopy, VolumeInventory};
 use state::agent_condition::{AgentCondition, AgentConditions, ObservedConditions};
 use state::testing::fixture::{app, app_id};
 
@@ -33,7 +32,7 @@ fn found_with(cluster: &TestCluster, is_public: bool, agents: &ObservedCondition
     found_beside(cluster, is_public, agents, &[])
 }
 
-fn found_beside(
+pub(super) fn found_beside(
     cluster: &TestCluster,
     is_public: bool,
     agents: &ObservedConditions,
@@ -884,49 +883,4 @@ fn older_masters_are_named_until_all_read_the_same_level() {
         assert!(problem.reason.to_string().contains(&reason), "{}", problem.reason);
     }
     assert!(named_at([16, 16, 16]).is_empty());
-}
-
-/// Masters refuse to fetch, use or delete a copy whose agent is lost.
-#[test]
-fn a_copy_on_a_lost_machine_asks_for_no_decision() {
-    for loses_copy in [true, false] {
-        let mut cluster = TestCluster::new(2, 1);
-        cluster.deploy(vec![resident(json!({}))]);
-        cluster.assert_settles_within(MINUTE, &app_id("/db"), 1);
-        let claim = cluster.state.volumes.values().next().unwrap().clone();
-        let other = cluster.state.agents.keys().find(|id| **id != claim.agent).unwrap().clone();
-        let listing = |number, is_superseded| {
-            let key = claim.directory(number);
-            let copy = StoredCopy {
-                directory: key.directory_name(),
-                label: CopyLabel { key: Some(key), is_superseded, ..CopyLabel::default() },
-                content: Some(CopyContent { bytes: 1, written_at: cluster.now }),
-                ..StoredCopy::default()
-            };
-            Arc::new(VolumeInventory { copies: vec![copy], ..VolumeInventory::default() })
-        };
-        let inventories = BTreeMap::from([
-            (claim.agent.clone(), listing(claim.copies.number, false)),
-            (other.clone(), listing(7, true)),
-        ]);
-        let advice = |cluster: &TestCluster| {
-            let copies = set_aside_copies(&cluster.state, &inventories);
-            assert_eq!(copies.len(), 1);
-            let found = found_beside(cluster, false, &ObservedConditions::default(), &copies);
-            Vec::from_iter(
-                found
-                    .iter()
-                    .filter(|it| it.cause == ProblemCause::CopySetAside)
-                    .map(|it| it.reason.to_string()),
-            )
-        };
-        assert!(advice(&cluster)[0].contains("clusterctl volumes backup copy-"));
-        let id = if loses_copy { other } else { claim.agent.clone() };
-        cluster.apply(vec![Command::MarkAgentLost { id }]);
-        match &advice(&cluster)[..] {
-            [] => assert!(loses_copy),
-            [offer] => assert!(!loses_copy && offer.contains("clusterctl volumes use copy-"), "{offer}"),
-            more => panic!("{more:?}"),
-        }
-    }
 }
