@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use devtools::examples::ensure_mpich;
 use gantry_tests::in_namespace;
 use gantry_tests::machines::SeparateMachines;
 use harness::cargo::{root, run_command};
@@ -11,7 +12,8 @@ use harness::packages;
 
 #[test]
 fn a_program_gets_one_world_or_fails() -> anyhow::Result<()> {
-    packages::ensure_programs(&[("mpirun.openmpi", "openmpi-bin"), ("mpicc.mpich", "libmpich-dev")])?;
+    packages::ensure_programs(&[("mpirun.openmpi", "openmpi-bin")])?;
+    ensure_mpich()?;
     // Installing the headers would also bring a Fortran compiler.
     let debian = root().join("target/xtask/openmpi");
     let headers = debian.join(format!("usr/lib/{}-linux-gnu/openmpi/include", std::env::consts::ARCH));

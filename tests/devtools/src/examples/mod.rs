@@ -34,6 +34,7 @@ use serde_json::{Value, json};
 
 use self::cluster::{Disruption, ExampleCluster};
 pub(crate) use self::mpi::PROGRAMS;
+pub use self::mpi::ensure_mpich;
 
 /// The folder below `target/xtask` with the logs of the masters and agents, if an example fails.
 const LOGS: &str = "examples-logs";

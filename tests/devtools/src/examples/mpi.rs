@@ -11,17 +11,24 @@ use super::cluster::{Disruption, ExampleCluster};
 use super::{document, folder, set_env};
 
 const COMPILER: &str = "mpicc.mpich";
-/// The compiler, whose package also brings what runs the program.
-pub const PROGRAMS: [PackagedProgram; 1] = [(COMPILER, "libmpich-dev")];
+/// The package with the headers, which also brings the compiler and what runs the program.
+const PACKAGE: &str = "libmpich-dev";
+pub const PROGRAMS: [PackagedProgram; 1] = [(COMPILER, PACKAGE)];
 
 /// Returns the path of the compiled program.
 pub fn program() -> PathBuf {
     root().join("target/xtask/allreduce")
 }
 
-/// Installs `mpich` if it is missing, and compiles the program.
+/// Installs MPICH unless its compiler finds `mpi.h`. Debian's `mpich` alone has the compiler, but no headers.
+pub fn ensure_mpich() -> anyhow::Result<()> {
+    let probe = Command::new(COMPILER).args(["-E", "-include", "mpi.h", "-x", "c", "/dev/null"]).output();
+    if probe.is_ok_and(|output| output.status.success()) { Ok(()) } else { packages::install(&[PACKAGE]) }
+}
+
+/// Installs MPICH if it is missing, and compiles the program.
 pub fn install() -> anyhow::Result<()> {
-    packages::ensure_programs(&PROGRAMS)?;
+    ensure_mpich()?;
     std::fs::create_dir_all(root().join("target/xtask"))?;
     run_command(
         Command::new(COMPILER).args(["-O2", "-o"]).arg(program()).arg(folder("mpi").join("allreduce.c")),
