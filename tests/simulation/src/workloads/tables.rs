@@ -16,7 +16,7 @@ use master::table_feed::{FeedInput, Subscriber, TableFeed};
 use routes::{IngressReport, ListenAddress, ListenerKind, PemCertificate, RoutingTable, WeightedBackend};
 use spec::wire::MasterMessage;
 use spec::wire::network::{NetworkReport, NetworkTable};
-use state::{Goal, Presence, RoutingScope, State, Task};
+use state::{Agent, Goal, Presence, RoutingScope, State, Task};
 
 use super::{Checked, World, require, sites};
 use crate::queue::Millis;
@@ -143,12 +143,17 @@ impl TableLeader {
     }
 
     /// Checks the backends that were replaced in the last turn, and have been killed since. A drain has a deadline of its own, and
-    /// a lost agent serves nobody.
+    /// a lost agent serves nobody: its loss ends the delay, even if it has returned before this turn.
     fn check_kills(&self, state: &State) -> Checked {
         let is_site = |task: &Task| {
             state.app_of(&task.id).is_some_and(|entry| sites::APPS.contains(&entry.app.id.as_str()))
         };
         let is_killed = |task: &Task| task.goal != Goal::Running && !task.kill_delayed;
+        let has_stayed = |agent: &Agent| {
+            let before = self.state.agents.get(&agent.id);
+            let has_returned = before.is_some_and(|before| before.presence_since < agent.presence_since);
+            agent.presence == Presence::NotLost && !has_returned
+        };
         for task in self.state.tasks.values().filter(|task| task.kill_delayed && is_site(task)) {
             let is_early = |now: &&Arc<Task>| {
                 // If the cluster's time was set back meanwhile, so was the start of the delay.
@@ -157,10 +162,7 @@ impl TableLeader {
             };
             let (Some(_), Some(agent)) = (
                 state.tasks.get(&task.id).filter(is_early),
-                state
-                    .agents
-                    .get(&task.agent)
-                    .filter(|agent| agent.presence == Presence::NotLost && !agent.is_draining()),
+                state.agents.get(&task.agent).filter(|agent| has_stayed(agent) && !agent.is_draining()),
             ) else {
                 continue;
             };
