@@ -174,14 +174,19 @@ fn is_named(state: &State, task: &TaskId) -> bool {
 }
 
 /// Whether the task has to be replaced, and a rolling replacement or, without a deployment, the drain of an
-/// agent does that.
+/// agent does that. A canary that gives way to those of the next release is surplus: nobody has promoted it.
 fn is_replaced(state: &State, task: &TaskId) -> bool {
     let (Some(entry), Some(task)) = (state.app_of(task), state.tasks.get(task)) else {
         return false;
     };
     let is_restarting = state.is_restarting(&entry.app.id);
     let is_drained = !state.locks.contains_key(&entry.app.id) && task.must_migrate();
-    is_restarting && task.needs_replacement(&entry.app) || is_drained
+    let is_superseded_canary = task.watched_since.is_some()
+        && state::canary_count(&task.app) > 0
+        && task.is_outdated(&entry.app)
+        && entry.stable_definition().is_some_and(|stable| task.is_outdated(stable))
+        && state.deployment_of(&entry.app.id).is_some_and(|one| one.has_canaries(&entry.app.id));
+    is_restarting && task.needs_replacement(&entry.app) && !is_superseded_canary || is_drained
 }
 
 fn is_up(task: &Task) -> bool {
