@@ -69,7 +69,9 @@ pub use restarts::*;
 pub use rights::{TaskRights, TaskSecret};
 
 /// Version of this protocol.
-pub const VERSION: u16 = 11;
+pub const VERSION: u16 = 12;
+/// Version that release 0.6 speaks.
+pub const VERSION_0_6: u16 = 11;
 /// Version that release 0.5 speaks.
 pub const VERSION_0_5: u16 = 10;
 /// Version that release 0.4 speaks.

@@ -235,7 +235,8 @@ mod tests {
     #[test]
     fn the_version_of_an_agent_says_which_tasks_it_can_run() {
         for (protocol, version, expected) in [
-            (VERSION, "0.6.0", "0.6.0"),
+            (VERSION, "0.7.0", "0.7.0"),
+            (spec::wire::VERSION_0_6, "0.6.0", "0.6.0+protocol.11"),
             (spec::wire::VERSION_0_5, "0.5.0", "0.5.0+protocol.10"),
             (spec::wire::VERSION_0_4, "0.4.0", "0.4.0+protocol.9"),
             (VERSION_0_3, "0.3.0", "0.3.0+protocol.8"),
@@ -256,7 +257,7 @@ mod tests {
     #[test]
     fn placement_knows_which_protocol_an_agent_speaks() {
         for spoken in VERSION_MIN..=VERSION {
-            let mut hello = hello_of(spoken, "0.6.0");
+            let mut hello = hello_of(spoken, "0.7.0");
             add_older_protocol(&mut hello);
             for required in VERSION_MIN..=VERSION {
                 let version = &hello.info.version;

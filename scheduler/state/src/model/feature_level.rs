@@ -42,8 +42,10 @@ impl FeatureLevel {
     pub const LEVEL_17: Self = Self(17);
     /// Version 0.6.
     pub const LEVEL_18: Self = Self(18);
+    /// Version 0.7.
+    pub const LEVEL_19: Self = Self(19);
     /// The newest level that this version reads.
-    pub const NEWEST: Self = Self::LEVEL_18;
+    pub const NEWEST: Self = Self::LEVEL_19;
 
     /// Returns the level with this number, unless it is newer than this version.
     pub(crate) fn from_number(number: u16) -> Option<Self> {
@@ -84,9 +86,14 @@ impl FeatureLevel {
         self >= Self::LEVEL_17
     }
 
-    /// Whether masters have what 0.6 adds.
+    /// Whether masters have what 0.6 added.
     pub fn since_0_6(self) -> bool {
         self >= Self::LEVEL_18
+    }
+
+    /// Whether masters have what 0.7 adds.
+    pub fn since_0_7(self) -> bool {
+        self >= Self::LEVEL_19
     }
 
     /// Returns the level that a master announces with its version. Releases before 0.3 announce none; their

@@ -64,13 +64,6 @@ impl<'a> Site<'a> {
         }
 
         let is_fatal = plan.mishap.is_some_and(|mishap| mishap.end == Ending::Replacement);
-        let is_old = |name| {
-            witnesses.laptop.ask(&format!("machine {name} run '! cmp - /proc/$(systemctl show --value -p MainPID gantry-master)/exe' <~/new")).is_ok()
-        };
-        if is_fatal && super::is_upgrade(plan) && members.iter().filter(|name| *name != it).all(is_old) {
-            // The advice is still that of 0.5.0. For a dead disk it is a drain, which waits until people switch the machine off.
-            witnesses.laptop.act(&format!("machine {it} off"))?;
-        }
         let mut operator = Operator { witnesses, broken: is_fatal.then_some(it), tried: BTreeSet::new() };
         let is_fit =
             self.recover(&mut operator, left, plan.action.map_or(&[], |action| action.then), &cast)?;

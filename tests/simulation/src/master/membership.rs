@@ -56,6 +56,7 @@ pub fn first_version(seed: u64, id: u64) -> String {
     match (seed % 4, id % 2) {
         (0 | 2, _) => MasterInfo::own_version(),
         (1, 0) => "0.1.0".to_owned(),
+        (3, _) if seed % 32 == 31 => "0.6.0+level.18".to_owned(),
         (3, _) if seed % 16 == 15 => "0.5.0+level.17".to_owned(),
         (3, _) if seed % 8 == 7 => "0.4.0+level.16".to_owned(),
         (3, 1) => "0.3.0+level.15".to_owned(),
