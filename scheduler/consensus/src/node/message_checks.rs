@@ -13,10 +13,10 @@
 
 use std::borrow::Cow;
 
+use base::fence::Fence;
 use mutants::Mutant;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
 use raft::{ProgressState, Raft, RaftLog, StateRole, Storage};
-use spec::wire::Fence;
 
 use super::raft_storage::is_member;
 use super::{conf_change, elections};
