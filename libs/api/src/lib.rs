@@ -39,6 +39,7 @@ mod backups;
 mod deployments;
 mod errors;
 mod events;
+pub mod host_lists;
 mod images;
 mod ingress;
 mod jobs;

@@ -1,6 +1,7 @@
 //! What a site's own words mean: partitions, qualities of service, features and types of GPUs.
 
 use anyhow::{Context, bail, ensure};
+pub use api::host_lists::is_selector;
 use api::{AgentDetails, PolicyInfo};
 
 use crate::hosts;
@@ -16,13 +17,6 @@ pub struct Site {
     pub policy: PolicyInfo,
     /// Without them, a job is taken to fit.
     pub agents: Option<Vec<AgentDetails>>,
-}
-
-/// Whether a text selects machines: `*`, `ATTRIBUTE:VALUE` or a list.
-pub fn is_selector(text: &str) -> bool {
-    text == "*"
-        || text.split_once(':').is_some_and(|(name, value)| !name.is_empty() && !value.is_empty())
-        || hosts::expand(text).is_ok()
 }
 
 fn entries(list: Option<&Vec<String>>) -> Vec<(&str, &str)> {

@@ -60,8 +60,8 @@ use crate::task::volumes::VolumeKey;
 
 pub use agent_info::*;
 pub use assignments::*;
-pub use base::limits::{FRAME_BYTES_MAX, MASTERS_MAX};
 pub use base::fence::{Fence, FenceCheck, epoch_first_term, next_epoch_term};
+pub use base::limits::{FRAME_BYTES_MAX, MASTERS_MAX};
 pub use reports::*;
 pub use requests::*;
 pub use restarts::*;

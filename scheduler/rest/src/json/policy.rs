@@ -100,7 +100,7 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
                 policy.partitions,
                 "partitions",
                 "gpu=node[1-4], gpu=ATTRIBUTE:VALUE or all=*",
-                slurm::site::is_selector,
+                api::host_lists::is_selector,
             )?,
             qos: by_name(policy.qos, "qos", "high=10", |value| value.parse::<i32>().is_ok())?,
             max_priority: policy.max_priority,
@@ -126,7 +126,7 @@ fn by_name(
     let Some(entries) = entries else { return Ok(None) };
     let mut named = BTreeMap::new();
     for entry in &entries {
-        match entry.split_once('=').filter(|(name, _)| slurm::hosts::is_name(name)) {
+        match entry.split_once('=').filter(|(name, _)| api::host_lists::is_name(name)) {
             Some((name, "")) => named.remove(name),
             Some((name, value)) if is_value(value) => named.insert(name, entry.clone()),
             _ => return Err(ApiError::unprocessable(format!("{field}: write '{entry}' like {example}"))),
