@@ -35,7 +35,7 @@ pub enum SlurmVerb {
     },
 }
 
-/// These have a parser of their own, since their options clash with the global ones. `libs/slurm` reads those of `sbatch` and `srun`.
+/// These have a parser of their own, since their options clash with the global ones. `cli/slurm` reads those of `sbatch` and `srun`.
 #[derive(Debug, Parser)]
 #[command(multicall = true)]
 pub enum SlurmCommand {

@@ -140,9 +140,8 @@ fn each_command_that_the_product_prints_can_be_pasted_and_has_the_listed_spellin
     assert!(!parses(&mut cli, &["volumes", "failover"]) && !parses(&mut cli, &["scale", "{app}", "many"]));
     assert_eq!(unlisted(&cli, &["jobs", "--start", "a"]), Some("--start"));
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut paths = ["cli/src", "libs", "agent/src", "scheduler", "contrib/prometheus"]
-        .map(|path| root.join(path))
-        .to_vec();
+    let mut paths =
+        ["cli", "libs", "agent/src", "scheduler", "contrib/prometheus"].map(|path| root.join(path)).to_vec();
     let command = Regex::new(
         r#"(?:[`"]|: |&& |sudo |  )clusterctl ([^ "][^`"\\]*?)(?:[`"\\;)]|[.,] [^(]| [ >|&(<]| 2>|\b\.")"#,
     )
@@ -162,8 +161,9 @@ fn each_command_that_the_product_prints_can_be_pasted_and_has_the_listed_spellin
         // A text goes on in the next line after a backslash.
         let code =
             Vec::from_iter(lines.filter(|line| !line.starts_with("//"))).join("\n").replace("\\\n", "");
-        let is_stored =
-            ["scheduler/state", "libs/spec/src/policy"].iter().any(|it| path.starts_with(root.join(it)));
+        let is_stored = ["scheduler/state", "libs/model/spec/src/policy"]
+            .iter()
+            .any(|it| path.starts_with(root.join(it)));
         let code = if is_stored { spec::explain::spelling::respelt(&code) } else { code };
         for found in command.captures_iter(&template.replace_all(&code, "{}")) {
             // Markup goes on with a value after a space.

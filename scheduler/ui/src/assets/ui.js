@@ -169,7 +169,7 @@ async function offerToCancel(name, request, holders) {
   // Apps that a deployment has created would be deleted.
   const isCreation = ({ action }) => action === 'StartApplication';
   const canGoBack = !running.some(({ steps }) => steps.some(({ actions }) => actions.some(isCreation)));
-  // `clusterctl` says it like this, too (`error_text` in libs/client/src/errors.rs).
+  // `clusterctl` says it like this, too (`error_text` in cli/client/src/errors.rs).
   let text = `${name}: the app is locked by a deployment${apps.length > 0 ? ` of ${listed(apps)}` : ''}, which finishes automatically `
     + 'unless it has failed. This message updates when you can retry.';
   let offered = [cancel];

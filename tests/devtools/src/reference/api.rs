@@ -1,4 +1,4 @@
-//! The page about the REST API, from its OpenAPI document. `libs/site/src/api.js` finds the operations by their headings.
+//! The page about the REST API, from its OpenAPI document. `cli/site/src/api.js` finds the operations by their headings.
 
 use std::fmt::Write as _;
 

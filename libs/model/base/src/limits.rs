@@ -591,7 +591,7 @@ mod tests {
 
     use super::*;
 
-    const PAGE: &str = include_str!("../../../docs/limits.md");
+    const PAGE: &str = include_str!("../../../../docs/limits.md");
 
     /// Returns the rows of the page's tables: `| what <!-- CONSTANT --> | limit | at the limit |`.
     fn rows() -> BTreeMap<&'static str, &'static str> {

@@ -155,7 +155,7 @@ pub enum AgentMessage {
     /// These persistent volumes are not on the agent any more. Answers [`MasterMessage::RemoveVolumes`]. Since version
     /// 8.
     VolumesRemoved(Vec<VolumeKey>),
-    /// The state of the agent's ingress: an `IngressReport` of `libs/routes`, as JSON. The first one of a session asks for
+    /// The state of the agent's ingress: an `IngressReport` of `libs/model/routes`, as JSON. The first one of a session asks for
     /// [`MasterMessage::Routes`]. Since version 9.
     Ingress(Vec<u8>),
     /// A heartbeat that asks the leader to renew the leases of the agent's tasks (`stopAfterSeconds`). Since version 9.
@@ -299,8 +299,8 @@ pub enum MasterMessage<D = JsonApp> {
     Network(RoutesPart),
 }
 
-/// A part of a `RoutingTable` of `libs/routes` or of a network table, which may be larger than a frame. In version 9 the parts make
-/// up the whole table as JSON, and since version 10 an update in the encoding of `libs/feed`.
+/// A part of a `RoutingTable` of `libs/model/routes` or of a network table, which may be larger than a frame. In version 9 the parts make
+/// up the whole table as JSON, and since version 10 an update in the encoding of `libs/model/feed`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutesPart {
     /// The version of the table, which grows within a session.

@@ -4,7 +4,7 @@ use gantry_spec::app::create;
 use gantry_spec::features::Features;
 use serde_json::{Value, json};
 
-const PAGE: &str = include_str!("../../../docs/apps.md");
+const PAGE: &str = include_str!("../../../../docs/apps.md");
 
 #[test]
 fn the_defaults_in_the_documentation_are_right() {

@@ -269,7 +269,7 @@ mod tests {
     fn each_field_is_described_and_each_description_is_of_a_field() {
         let paths = paths(&to_json_schema(&schema::JOB), "");
         let missing: Vec<_> = paths.iter().filter(|path| meaning_of(path).is_none()).collect();
-        assert!(missing.is_empty(), "`libs/spec/src/job/fields.rs` lacks {missing:?}");
+        assert!(missing.is_empty(), "`libs/model/spec/src/job/fields.rs` lacks {missing:?}");
         let used: Vec<_> = paths.iter().filter_map(|path| meaning_of(path)).collect();
         let unused: Vec<_> = MEANINGS.iter().filter(|line| !used.contains(line)).collect();
         assert!(unused.is_empty(), "there are no fields like {unused:?}");

@@ -12,7 +12,7 @@ const CASES: usize = 124;
 
 /// Returns each case of an app, and its document.
 pub(crate) fn cases() -> Vec<(Value, Value)> {
-    let lines = include_str!("../../../tests/conformance/documents.jsonl").lines();
+    let lines = include_str!("../../../../tests/conformance/documents.jsonl").lines();
     let cases = lines.map(|line| serde_json::from_str::<Value>(line).unwrap());
     cases.filter(|case| case["kind"] == "app").map(|case| (case.clone(), case["document"].clone())).collect()
 }
@@ -237,6 +237,6 @@ fn each_field_that_the_parser_knows_is_described() {
         let mut found = Vec::new();
         undescribed(&document, &schema, "", &mut found);
         found.retain(|path| !unknown_fields(&document).iter().any(|unknown| unknown.path == *path));
-        assert!(found.is_empty(), "{}: `libs/spec/src/app/fields.rs` lacks {found:?}", case["why"]);
+        assert!(found.is_empty(), "{}: `libs/model/spec/src/app/fields.rs` lacks {found:?}", case["why"]);
     }
 }

@@ -30,7 +30,7 @@ fn refused(document: &Value) -> Violations {
 /// Each line contains the fields that violate a rule, and the path and the whole message of the response.
 #[test]
 fn every_rule_answers_with_its_path_and_text() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/conformance/app-rules.jsonl");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/conformance/app-rules.jsonl");
     let text = std::fs::read_to_string(path).unwrap();
     let rules: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert!(rules.len() >= 81, "{} rules", rules.len());

@@ -521,7 +521,7 @@ mod tests {
             let found = hints(&right, error);
             assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
         }
-        assert!(include_str!("../../../../docs/volumes.md").contains("\n## Copy data to a new app\n"));
+        assert!(include_str!("../../../../../docs/volumes.md").contains("\n## Copy data to a new app\n"));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use gantry_spec::job::{create, create_schedule, create_v0, unknown_fields};
 use gantry_spec::{Job, Timestamp, Violations};
 use serde_json::{Value, json};
 
-const CASES: &str = include_str!("../../../tests/conformance/metronome-cases.json");
+const CASES: &str = include_str!("../../../../tests/conformance/metronome-cases.json");
 
 /// Metronome starts these at the first value of the range only.
 const WRAPPED_RANGES: [&str; 3] = ["0 22-2 * * *", "0 0 28-3 * *", "50-10 * * * *"];
