@@ -1,7 +1,7 @@
 //! `clusterctl`: one binary with a subcommand ("verb") for every part of Gantry.
 //!
-//! [`args`] defines the command line, and `command_line` helps to write it. `daemon` runs and installs masters and agents, and
-//! `verbs` has everything that talks to a master. This file prints errors and returns the exit code: 0 the request succeeded, 1 it
+//! The crate `commands` is the client. This one adds the servers: [`args`] completes the command line, `command_line` helps to write
+//! it, and `daemon` runs and installs masters and agents. This file prints errors and returns the exit code: 0 the request succeeded, 1 it
 //! failed, 2 the command line was wrong. After Ctrl-C the process ends by that signal (`host::ended_by_signal`).
 
 #![cfg_attr(
@@ -9,35 +9,31 @@
     allow(dead_code, unused_imports, reason = "options that only servers read")
 )]
 
+#[cfg(feature = "servers")]
+mod allocator;
 mod args;
-mod backup_target;
 mod command_line;
-mod connection;
-mod contexts;
 #[cfg(feature = "servers")]
 mod daemon;
-mod host;
-mod output;
-mod provision;
-mod shared;
-mod verbs;
 
 use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use commands::args::{CaVerb, ClientArgs, RED, Verb};
+use commands::host::ended_by_signal::{self, EndedBySignal};
+use commands::host::{hidden_tokens, name_lookup};
+use commands::output::terminal;
+use commands::{connection, contexts, provision, verbs};
 use spec::explain::masking::mask_urls;
 
-use args::{CaVerb, Cli, Verb};
+use args::{AnyVerb, Cli, ServerVerb};
 use command_line::{completion, foreign_verbs, help, reference, settings};
 #[cfg(feature = "servers")]
 use daemon::install;
-use host::ended_by_signal::EndedBySignal;
-use host::{hidden_tokens, name_lookup};
-use output::terminal;
 
 #[cfg(feature = "servers")]
 #[global_allocator]
-static ALLOCATOR: host::allocator::Allocator = host::allocator::Allocator;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
     name_lookup::use_built_in_sources();
@@ -53,7 +49,7 @@ fn main() -> ExitCode {
     if let Some(ended) = error.downcast_ref::<EndedBySignal>() {
         return ended.end_process();
     }
-    let (red, reset) = (args::RED.render(), args::RED.render_reset());
+    let (red, reset) = (RED.render(), RED.render_reset());
     let lines = connection::error_lines(&error, error_chain(&error));
     // A command has to work when it is pasted.
     let masked = |line: &String| {
@@ -70,7 +66,7 @@ fn main() -> ExitCode {
 
 /// Parses the command line with the options of its settings file. Ends the process if an option is not valid.
 fn parse() -> anyhow::Result<(Cli, ArgMatches)> {
-    let args = args::slurm::of_link(std::env::args_os().collect());
+    let args = commands::args::slurm::of_link(std::env::args_os().collect());
     #[cfg(target_os = "linux")]
     if let Err(error) = hidden_tokens::hide() {
         terminal::print_error(&format!(
@@ -111,10 +107,16 @@ fn exit_if_usage(error: &anyhow::Error) {
 }
 
 fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
-    if !works_unread(&cli.verb) {
-        host::ended_by_signal::end_when_unread();
+    // A server has work to do that must not end because the reader of its output is gone.
+    let verb = match cli.verb {
+        AnyVerb::Server(verb) => return run_server(verb, matches),
+        AnyVerb::Client(verb) => verb,
+    };
+    if !works_unread(&verb) {
+        ended_by_signal::end_when_unread();
     }
-    match cli.verb {
+
+    match verb {
         Verb::Completions { shell } => {
             print!("{}", completion::script(shell));
             Ok(ExitCode::SUCCESS)
@@ -126,93 +128,99 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         verb if provision::handles(&verb) => provision::run(&cli.client, verb),
-        #[cfg(feature = "servers")]
-        ref verb if needs_servers(verb) => run_server(cli, matches),
-        #[cfg(not(feature = "servers"))]
-        ref verb if needs_servers(verb) => anyhow::bail!(
-            "`{}` acts on this machine, and needs the full program on Linux; this is the client. To install a cluster from here: \
-             clusterctl init ssh://USER@HOST",
-            matches.subcommand_name().unwrap_or_default()
-        ),
+        verb if acts_on_this_machine(&verb) => run_on_this_machine(&cli.client, verb, matches),
         verb => verbs::run(cli.client, verb),
     }
 }
 
-/// Whether a verb runs or installs a master or an agent on this machine, or works on its files.
-fn needs_servers(verb: &Verb) -> bool {
+/// Whether a command of the client installs servers on this machine, or works on a master's files.
+fn acts_on_this_machine(verb: &Verb) -> bool {
     matches!(
         verb,
-        Verb::Standby
-            | Verb::ServeIngress { .. }
-            | Verb::WireguardTunnel { .. }
-            | Verb::Dev(_)
-            | Verb::Master(_)
-            | Verb::Agent(_)
-            | Verb::Restore(_)
+        Verb::Restore(_)
             | Verb::Recover(_)
             | Verb::Ca { verb: CaVerb::ExportKey { .. } }
             | Verb::Init(_)
             | Verb::Join(_)
-            | Verb::Install { .. }
     )
 }
 
 #[cfg(feature = "servers")]
-fn run_server(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
-    match cli.verb {
-        Verb::Standby => match agent::standby::wait_for_end_of_agent() {
+fn run_server(verb: ServerVerb, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
+    match verb {
+        ServerVerb::Standby => match agent::standby::wait_for_end_of_agent() {
             Some(standby) => daemon::block_on(daemon::DEFAULT_LOG_FILTER, async {
                 standby.run().await;
                 Ok(ExitCode::SUCCESS)
             }),
             None => Ok(ExitCode::SUCCESS),
         },
-        Verb::ServeIngress { options } => {
+        ServerVerb::ServeIngress { options } => {
             daemon::start_log(daemon::DEFAULT_LOG_FILTER);
             agent::ingress_supervisor::run_process(&options)?;
             Ok(ExitCode::SUCCESS)
         }
-        Verb::WireguardTunnel { interface, control_socket } => {
+        ServerVerb::WireguardTunnel { interface, control_socket } => {
             agent::network::run_tunnel(&interface, &control_socket)?;
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Dev(dev) => daemon::block_on(daemon::DEFAULT_LOG_FILTER, daemon::dev::run(dev)),
-        Verb::Master(master) => daemon::block_on(daemon::DEFAULT_LOG_FILTER, daemon::master::run(master)),
-        Verb::Agent(agent) => {
+        ServerVerb::Dev(dev) => daemon::block_on(daemon::DEFAULT_LOG_FILTER, daemon::dev::run(dev)),
+        ServerVerb::Master(master) => {
+            daemon::block_on(daemon::DEFAULT_LOG_FILTER, daemon::master::run(master))
+        }
+        ServerVerb::Agent(agent) => {
             daemon::block_on(daemon::agent::default_log_filter(&agent), daemon::agent::run(agent))
         }
-        Verb::Restore(restore) => daemon::restore::run(cli.client.output, restore),
-        Verb::Recover(recover) => daemon::recover::run(cli.client.output, recover),
+        ServerVerb::Install { service } => install::run(service, matches),
+    }
+}
+
+#[cfg(feature = "servers")]
+fn run_on_this_machine(client: &ClientArgs, verb: Verb, _: &ArgMatches) -> anyhow::Result<ExitCode> {
+    match verb {
+        Verb::Restore(restore) => daemon::restore::run(client.output, restore),
+        Verb::Recover(recover) => daemon::recover::run(client.output, recover),
         Verb::Ca { verb: CaVerb::ExportKey { file, data_dir } } => {
             daemon::tls::export_keys(&file, &data_dir).map(|()| ExitCode::SUCCESS)
         }
         Verb::Init(init) => install::machine::init(&init),
         Verb::Join(join) => install::machine::join(&join).inspect_err(exit_if_usage),
-        Verb::Install { service } => install::run(service, matches),
         _ => anyhow::bail!("this verb belongs to the client"),
     }
+}
+
+#[cfg(not(feature = "servers"))]
+fn run_server(_: ServerVerb, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
+    Err(needs_full_program(matches))
+}
+
+#[cfg(not(feature = "servers"))]
+fn run_on_this_machine(_: &ClientArgs, _: Verb, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
+    Err(needs_full_program(matches))
+}
+
+#[cfg(not(feature = "servers"))]
+fn needs_full_program(matches: &ArgMatches) -> anyhow::Error {
+    anyhow::anyhow!(
+        "`{}` acts on this machine, and needs the full program on Linux; this is the client. To install a cluster from here: \
+         clusterctl init ssh://USER@HOST",
+        matches.subcommand_name().unwrap_or_default()
+    )
 }
 
 /// Whether a verb has work to do that must not end because the reader of its output is gone. It prints with
 /// [`terminal::announce`].
 fn works_unread(verb: &Verb) -> bool {
-    use args::machine::MachinesVerb::{Check, Remove, Replace};
-    use args::remote::RemoteVerb::{Forward, Machines, Reboot, Ui};
+    use commands::args::machine::MachinesVerb::{Check, Remove, Replace};
+    use commands::args::remote::RemoteVerb::{Forward, Machines, Reboot, Ui};
     matches!(
         verb,
-        Verb::Standby
-            | Verb::Remote(Forward { .. } | Reboot(_) | Ui { .. })
+        Verb::Remote(Forward { .. } | Reboot(_) | Ui { .. })
             | Verb::Remote(Machines { verb: Some(Check { .. } | Remove(_) | Replace { .. }) })
-            | Verb::ServeIngress { .. }
-            | Verb::WireguardTunnel { .. }
-            | Verb::Dev(_)
-            | Verb::Master(_)
-            | Verb::Agent(_)
             | Verb::Upgrade(_)
             | Verb::Uninstall(_)
             | Verb::Init(_)
             | Verb::Join(_)
-            | Verb::Install { .. }
     )
 }
 

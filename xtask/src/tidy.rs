@@ -265,10 +265,11 @@ fn no_folder_of_verbs_imports_another() {
     };
     assert_eq!(imports("a/b.rs", "super::c super::super::d crate::verbs::a crate::verbs::e").len(), 2);
     let sources = sources();
-    let verbs = sources.iter().filter_map(|(file, text)| Some((file.strip_prefix("cli/src/verbs/")?, text)));
+    let verbs =
+        sources.iter().filter_map(|(file, text)| Some((file.strip_prefix("cli/commands/src/verbs/")?, text)));
     none(
         &Vec::from_iter(verbs.flat_map(|(file, text)| imports(file, text))),
-        "what folders of verbs share is in cli/src/shared",
+        "what folders of verbs share is in cli/commands/src/shared",
     );
 }
 

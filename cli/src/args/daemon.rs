@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use base::limits;
 use clap::{Args, ValueEnum};
+use commands::args::{duration, duration_text, mebibytes};
 use master::context::options::ClusterLabel;
 use planner::control;
 use planner::placement::PlacementPolicy;
 
 use super::names::{ForwardArgs, MesosDnsArgs, SearchArgs, ZoneArgs};
-use super::run::mebibytes;
 use super::tls::TlsArgs;
-use super::{duration, duration_text};
 
 /// The runtimes that an agent offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 
 use clap::{Arg, Command, CommandFactory, Parser};
 use clap_complete::Shell;
+use commands::output::terminal;
 
 use super::known_names::known_names;
 use crate::args::Cli;
-use crate::output::terminal;
 
 /// Things of the cluster that have names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

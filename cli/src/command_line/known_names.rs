@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use client::{MasterClient, app_path};
+use commands::args::ClientArgs;
+use commands::host::shell::quote;
+use commands::ids::{short_deployment, short_task, url_segment};
 use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
 use super::completion::NamedThing;
-use crate::args::ClientArgs;
-use crate::host::shell::quote;
-use crate::shared::ids::{short_deployment, short_task, url_segment};
 
 /// Maximum time for the answers of the masters. With the start of this program, a completion takes less than a second.
 const ANSWERS_MAX: Duration = Duration::from_millis(800);
@@ -25,7 +25,7 @@ pub fn known_names(args: &ClientArgs, things: &[NamedThing], app: &str, beginnin
         return Vec::new();
     };
     let found = runtime.block_on(async {
-        let master = crate::connection::master_client(args).ok()?;
+        let master = commands::connection::master_client(args).ok()?;
         let read = async || join_all(things.iter().map(|thing| list(&master, *thing, app, beginning))).await;
         // Any master will do, also without a leader.
         timeout(ANSWERS_MAX, master.read_copies(&read)).await.ok()

@@ -18,10 +18,9 @@ use std::io::ErrorKind;
 use anyhow::{Context, bail, ensure};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
+use commands::host::text_file;
+use commands::output::terminal;
 use spec::reader::parse_flag;
-
-use crate::host::text_file;
-use crate::output::terminal;
 
 const DATA_DIR: &str = "data-dir";
 

@@ -9,6 +9,7 @@ use agent::options::{
     AgentOptions, CapacityOptions, HollowOptions, NetworkChoice, ResolverChoice, RuntimeChoice,
 };
 use anyhow::{Context, ensure};
+use commands::host::ended_by_signal::StopSignals;
 use system::open_files;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep};
@@ -17,7 +18,6 @@ use tracing::warn;
 
 use super::master::forward_settings;
 use crate::args::{AgentArgs, RuntimeArg};
-use crate::host::ended_by_signal::StopSignals;
 
 /// Maximum number of open files besides the sessions.
 const OTHER_FILES_MAX: u64 = 64;

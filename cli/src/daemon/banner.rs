@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use commands::host::shell::quote;
+use commands::output::terminal;
 use routes::{ListenAddress, ListenerKind};
 use spec::task::runtime::Runtimes;
 
 use super::data_dir::DevDataDir;
-use crate::host::shell::quote;
-use crate::output::terminal;
 
 /// The address that the other verbs use by default.
 const DEFAULT_HTTP: &str = "127.0.0.1:8080";

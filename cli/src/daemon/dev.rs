@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 
 use agent::options::{AgentOptions, CapacityOptions, IngressChoice, NetworkChoice, parse_ports};
 use anyhow::{Context, ensure};
+use commands::host::ended_by_signal::StopSignals;
+use commands::host::shell::quote;
+use commands::output::terminal;
 use dns::ForwardSettings;
 use futures_util::future::{join_all, select_all};
 use identity::{JoinToken, NodeRole, TlsMode};
@@ -24,11 +27,8 @@ use super::agent::{resolver, runtime};
 use super::data_dir::{self, DevDataDir};
 use super::master::{features, forward_settings, mesos_dns_options, zone_settings};
 use super::{banner, check_exposure, docs_file, ingress_flags, start_error, tls};
+use crate::allocator;
 use crate::args::DevArgs;
-use crate::host::allocator;
-use crate::host::ended_by_signal::StopSignals;
-use crate::host::shell::quote;
-use crate::output::terminal;
 
 /// Time after which an agent is declared lost. Agents in the same process reconnect at once or never.
 const AGENT_TIMEOUT_MILLIS: u64 = 15_000;
@@ -154,7 +154,7 @@ async fn announce_when_up(args: &DevArgs, data_dir: &DevDataDir, masters: &[Mast
     let is_root = rustix::process::geteuid().is_root();
     let addresses = banner::DevAddresses { masters: &masters, socket, domain, ingress: &ingress };
     let mut text = banner::text(&addresses, args.agents, &runtimes, data_dir, is_root);
-    if let Some(name) = crate::contexts::Saved::load().ok().and_then(|saved| saved.current) {
+    if let Some(name) = commands::contexts::Saved::load().ok().and_then(|saved| saved.current) {
         text += &format!(
             "\nCommands go to the context {name}, not here, until you run `clusterctl contexts use local`."
         );

@@ -64,12 +64,12 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Verb};
+    use crate::args::{AnyVerb, Cli, ServerVerb};
 
     fn choice(words: &str) -> anyhow::Result<IngressChoice> {
         match Cli::try_parse_from(format!("clusterctl {words}").split_whitespace())?.verb {
-            Verb::Agent(args) => of_agent(&args),
-            Verb::Dev(args) => of_dev(&args),
+            AnyVerb::Server(ServerVerb::Agent(args)) => of_agent(&args),
+            AnyVerb::Server(ServerVerb::Dev(args)) => of_dev(&args),
             _ => unreachable!("only these verbs have the flags"),
         }
     }

@@ -6,12 +6,11 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use backups::{Repository, Watch};
 use base::time::Timestamp;
+use commands::backup_target;
 use master::backup::BackupHeader;
 use master::recovery::{self, NewCluster, RestoredKeys};
 use master::volumes::backups::{RestoreMode, restored_cluster};
 use spec::backups::{BackupSnapshot, BackupSubject, KEYS_FILE, STATE_FILE};
-
-use crate::backup_target;
 
 /// Returns the mode that the flags `--rehearse` and `--state-only` choose.
 pub fn mode(rehearses: bool, is_state_only: bool) -> RestoreMode {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
+use commands::host::ended_by_signal::StopSignals;
 use consensus::store::DiskStore;
 use dns::{ForwardSettings, ZoneSettings};
 use identity::TlsMode;
@@ -16,9 +17,8 @@ use spec::validation::features::{FEATURE_NAMES, Features};
 use system::{files, open_files};
 
 use super::{check_exposure, docs_file, start_error, tls};
+use crate::allocator;
 use crate::args::{DocumentArgs, ForwardArgs, MasterArgs, MesosDnsArgs, ZoneArgs};
-use crate::host::allocator;
-use crate::host::ended_by_signal::StopSignals;
 
 /// Runs a master until a stop signal arrives or the master fails.
 pub async fn run(args: MasterArgs) -> anyhow::Result<ExitCode> {

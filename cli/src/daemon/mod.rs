@@ -25,14 +25,14 @@ use std::time::{Duration, Instant};
 
 use ::master::context::options::DocsFile;
 use anyhow::bail;
+use commands::output::terminal::LogOutput;
 use identity::TlsMode;
 use scheduler::master::MasterError;
 use system::files;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
-use crate::host::allocator;
-use crate::output::terminal::LogOutput;
+use crate::allocator;
 
 /// Log filter that applies unless `GANTRY_LOG` is set.
 pub const DEFAULT_LOG_FILTER: &str = "info";

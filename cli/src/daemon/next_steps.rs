@@ -5,12 +5,12 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use commands::host::shell::quote;
+use commands::output::terminal;
 use identity::TlsMode;
 use state::MasterInfo;
 
 use super::install;
-use crate::host::shell::quote;
-use crate::output::terminal;
 
 /// Ports of a master by default: REST, agents and masters, DNS.
 const DEFAULT_PORTS: [u16; 3] = [8080, 5050, 8053];

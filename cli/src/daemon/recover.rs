@@ -4,14 +4,14 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
+use commands::args::{Output, RED, RecoverArgs, YELLOW};
+use commands::host::shell::quote;
+use commands::output::terminal;
 use master::recovery;
 use serde_json::json;
 use system::clock;
 
 use super::next_steps::NextSteps;
-use crate::args::{Output, RED, RecoverArgs, YELLOW};
-use crate::host::shell::quote;
-use crate::output::terminal;
 
 /// Recovers the master if `--yes` is given, and prints the next steps. Otherwise prints what would be lost.
 pub fn run(output: Output, args: RecoverArgs) -> anyhow::Result<ExitCode> {

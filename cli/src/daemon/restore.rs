@@ -6,13 +6,13 @@ use std::io::BufReader;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use commands::args::{Output, RestoreArgs, YELLOW};
+use commands::output::terminal;
 use master::recovery::{self, RestoredKeys};
 use serde_json::json;
 use system::clock;
 
 use super::next_steps::NextSteps;
-use crate::args::{Output, RestoreArgs, YELLOW};
-use crate::output::terminal;
 
 /// Creates the data directory and prints the next steps.
 pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {

@@ -5,14 +5,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use commands::args::INSTALLED_SOCKET;
+use commands::host::shell::quote;
+use commands::output::terminal;
 use identity::{JoinToken, NodeRole, TlsMode};
 use master::certificates::{self, CreateError};
 use master::context::{CommandError, MasterContext};
 use state::{RefusalReason, TrustRefusal};
 
-use crate::args::{INSTALLED_SOCKET, MasterArgs};
-use crate::host::shell::quote;
-use crate::output::terminal;
+use crate::args::MasterArgs;
 
 /// Pause before a token is asked for again, while the cluster has no CA yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -108,7 +109,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Verb};
+    use crate::args::{AnyVerb, Cli, ServerVerb};
 
     #[test]
     fn a_new_cluster_on_several_machines_uses_tls() {
@@ -124,7 +125,9 @@ mod tests {
             (&*format!("--join 10.0.0.1:1 --token {token} --tls prefer"), TlsMode::Prefer),
         ] {
             let line = format!("clusterctl master --name m1 --data-dir {} {options}", dir.path().display());
-            let Verb::Master(args) = Cli::parse_from(line.split(' ')).verb else { panic!("{line}") };
+            let AnyVerb::Server(ServerVerb::Master(args)) = Cli::parse_from(line.split(' ')).verb else {
+                panic!("{line}")
+            };
             assert_eq!(mode(&args).unwrap(), expected, "{options}");
         }
     }

@@ -6,12 +6,12 @@ use std::path::Path;
 
 use agent::core::AgentIdentity;
 use anyhow::{Context, bail, ensure};
+use commands::host::text_file;
+use commands::output::terminal;
 use spec::app::cluster_network::SERVICE_DOMAIN;
 
 use super::{AGENT, AGENT_DATA, OWN_UNITS, START_TIMEOUT, ensure_root, poll, systemctl, write_public};
 use crate::command_line::settings;
-use crate::host::text_file;
-use crate::output::terminal;
 
 const UNIT: &str = "gantry-dns.service";
 

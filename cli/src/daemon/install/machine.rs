@@ -14,6 +14,9 @@ use anyhow::{Context, anyhow, bail, ensure};
 use api::{MasterList, MasterRole, NewJoinToken};
 use clap::{CommandFactory, FromArgMatches};
 use client::{MasterAddress, Method, RestRequest, blocking};
+use commands::args::machine::{JoinTarget, SshInstallArgs};
+use commands::args::{INSTALLED_SOCKET, InitArgs, JoinArgs, MachineMasterArgs, RPC_PORT};
+use commands::output::terminal;
 use consensus::store::DiskStore;
 use identity::request::{self, CertificateReply, CertificateRequest};
 use identity::tls::is_unknown_master;
@@ -25,9 +28,7 @@ use super::{
     AGENT, AGENT_DATA, Installation, MASTER, MASTER_DATA, START_TIMEOUT, Service, ensure_root, host_dns,
     poll, systemctl, with_defaults,
 };
-use crate::args::machine::{JoinTarget, SshInstallArgs};
-use crate::args::{Cli, INSTALLED_SOCKET, InitArgs, JoinArgs, MachineMasterArgs, RPC_PORT, Verb};
-use crate::output::terminal;
+use crate::args::{AnyVerb, Cli, ServerVerb};
 
 /// How long a service may take to become part of the cluster. A new master first copies the whole state.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -168,7 +169,7 @@ fn installation(service: &Service, options: &[String]) -> anyhow::Result<Install
     let words = ["clusterctl", "install", service.verb].into_iter().chain(options.iter().map(String::as_str));
     let matches = Cli::command().try_get_matches_from(with_defaults(words.map(OsString::from).collect()))?;
     match Cli::from_arg_matches(&matches)?.verb {
-        Verb::Install { service } => Installation::new(service, &matches),
+        AnyVerb::Server(ServerVerb::Install { service }) => Installation::new(service, &matches),
         _ => bail!("the options of the service are missing"),
     }
 }
@@ -297,12 +298,15 @@ fn voters_with(list: &MasterList, rpc: SocketAddr) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use commands::args::Verb;
 
     use super::*;
 
     fn init_args(options: &str) -> InitArgs {
         let line = format!("clusterctl init {options}");
-        let Verb::Init(args) = Cli::parse_from(line.split(' ')).verb else { panic!("{line}") };
+        let AnyVerb::Client(Verb::Init(args)) = Cli::parse_from(line.split(' ')).verb else {
+            panic!("{line}")
+        };
         args
     }
 

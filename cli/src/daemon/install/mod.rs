@@ -16,13 +16,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::{ArgMatches, CommandFactory};
 use client::{MasterAddress, RequestError, RestRequest, blocking};
+use commands::args::INSTALLED_SOCKET;
+use commands::output::terminal;
 use rustix::process::geteuid;
 use system::files;
 
-use crate::args::{Cli, INSTALLED_SOCKET, InstallArgs, InstallVerb, MasterArgs};
+use crate::args::{Cli, InstallArgs, InstallVerb, MasterArgs};
 use crate::command_line::settings;
 use crate::daemon;
-use crate::output::terminal;
 
 /// A service of systemd.
 struct Service {
@@ -178,7 +179,7 @@ fn check_master(options: &MasterArgs) -> anyhow::Result<()> {
 
 /// Returns the command that starts the master which is installed below `root`, if `dir` is its data directory.
 pub fn start_command(root: &Path, dir: &Path) -> Option<String> {
-    let text = crate::host::text_file::read(MASTER.settings_file(root)).ok()?;
+    let text = commands::host::text_file::read(MASTER.settings_file(root)).ok()?;
     let is_own = Path::new(&settings::data_dir_in(&text)?) == dir;
     // It may be disabled, so that no old master starts.
     is_own.then(|| "systemctl enable --now gantry-master".to_owned())
@@ -268,13 +269,14 @@ mod tests {
     use clap::FromArgMatches;
 
     use super::*;
-    use crate::args::Verb;
+    use crate::args::{AnyVerb, ServerVerb};
 
     fn install(root: &Path, line: &str) -> anyhow::Result<ExitCode> {
         let line = format!("clusterctl install {line} --root {}", root.display());
         let args = with_defaults(line.split(' ').map(OsString::from).collect());
         let matches = Cli::command().get_matches_from(args);
-        let Verb::Install { service } = Cli::from_arg_matches(&matches).unwrap().verb else {
+        let AnyVerb::Server(ServerVerb::Install { service }) = Cli::from_arg_matches(&matches).unwrap().verb
+        else {
             panic!("{line}")
         };
         run(service, &matches)

@@ -1,4 +1,4 @@
-//! The commands of `clusterctl`. `command_line::help` sorts them by task.
+//! The commands of `clusterctl`, except those that run a server. The program's `command_line::help` sorts them by task.
 
 use api::EVENT_TYPES;
 use clap::Subcommand;
@@ -8,9 +8,6 @@ use super::*;
 #[derive(Debug, Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub enum Verb {
-    /// Run a whole cluster in one process, for development.
-    #[command(after_help = "Example:\n  clusterctl dev --data-dir ~/cluster --agents 2")]
-    Dev(DevArgs),
     /// Start a new cluster, over SSH or on this machine.
     Init(InitArgs),
     /// Add machines to a cluster over SSH, or add this one.
@@ -19,27 +16,6 @@ pub enum Verb {
     Upgrade(machine::UpgradeArgs),
     /// Remove Gantry from machines over SSH. Their volumes stay.
     Uninstall(machine::UninstallArgs),
-    /// Run a master.
-    #[command(after_help = "\
-Example:
-  clusterctl master --name m1 --data-dir m1 --bootstrap
-
-`clusterctl init` and `clusterctl join` set up masters as systemd services. To run three by hand:
-  on 10.0.0.1: clusterctl master --name m1 --data-dir m1 --bootstrap \\
-      --http 10.0.0.1:8080 --rpc 10.0.0.1:5050 --dns 10.0.0.1:8053
-  on 10.0.0.2: clusterctl master --name m2 --data-dir m2 --join 10.0.0.1:5050 --token TOKEN \\
-      --http 10.0.0.2:8080 --rpc 10.0.0.2:5050 --dns 10.0.0.2:8053
-  on 10.0.0.3: the same with m3, 10.0.0.3 and another token
-The first master prints the tokens; `clusterctl tokens create master` creates more.
-
-A restarted master continues with the log in its data directory and ignores --bootstrap and --join.
-A master that lost its data directory joins again under its old name and replaces the old member.")]
-    Master(MasterArgs),
-    /// Run an agent.
-    #[command(
-        after_help = "Example:\n  clusterctl agent --masters 127.0.0.1:5050 --data-dir agent --ip 127.0.0.1"
-    )]
-    Agent(AgentArgs),
     /// Create or change apps and pods from a JSON or YAML file.
     #[command(
         after_help = "Example:\n  clusterctl deploy web.json --plan\n  clusterctl deploy web.json\n\nA small app, in single \
@@ -390,14 +366,6 @@ An app in /shop gets it as an environment variable with
     /// Show who changed what, and which requests were rejected.
     #[command(after_help = "Example:\n  clusterctl audit -f")]
     Audit(AuditArgs),
-    /// Install a master or an agent as a systemd service.
-    #[command(
-        after_help = "Example:\n  clusterctl install agent --masters 10.0.0.1:5050 --ip 10.0.0.4 --token TOKEN"
-    )]
-    Install {
-        #[command(subcommand)]
-        service: InstallVerb,
-    },
     /// Write a completion script for a shell to standard output.
     #[command(
         after_help = "Example:\n  clusterctl completions bash > /etc/bash_completion.d/clusterctl\n\nWith bash, zsh and fish \
@@ -417,16 +385,4 @@ An app in /shop gets it as an environment variable with
     /// Print all subcommands with their options as Markdown.
     #[command(hide = true)]
     Reference,
-    /// Act for the tasks of an agent that has ended; started by the agent.
-    #[command(hide = true)]
-    Standby,
-    /// Run as the load balancer of an agent; started by the agent.
-    #[command(hide = true)]
-    ServeIngress {
-        /// Its options, as JSON.
-        options: String,
-    },
-    /// Serve the tunnel of the cluster network on a machine whose kernel has no WireGuard; started by the agent.
-    #[command(hide = true)]
-    WireguardTunnel { interface: String, control_socket: PathBuf },
 }

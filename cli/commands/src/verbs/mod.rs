@@ -299,27 +299,20 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Remote(RemoteVerb::Rebalance { timeout }) => {
             return cluster::rebalance::run(master, output, timeout).await;
         }
-        Verb::Dev(_)
-        | Verb::Remote(RemoteVerb::Context { .. } | RemoteVerb::Env)
-        | Verb::Master(_)
-        | Verb::Agent(_)
+        Verb::Remote(RemoteVerb::Context { .. } | RemoteVerb::Env)
         | Verb::Restore(_)
         | Verb::Recover(_)
         | Verb::Init(_)
         | Verb::Join(_)
         | Verb::Upgrade(_)
         | Verb::Uninstall(_)
-        | Verb::Install { .. }
         | Verb::Completions { .. }
         | Verb::Complete { .. }
         | Verb::Reference
         | Verb::Releases(_)
         | Verb::MaintenanceMode(_)
         | Verb::ErrorPages(_)
-        | Verb::Slurm(_)
-        | Verb::ServeIngress { .. }
-        | Verb::WireguardTunnel { .. }
-        | Verb::Standby => anyhow::bail!("this verb does not talk to a master"),
+        | Verb::Slurm(_) => anyhow::bail!("this verb does not talk to a master"),
     }
     Ok(ExitCode::SUCCESS)
 }

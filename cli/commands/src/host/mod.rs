@@ -1,7 +1,5 @@
-//! What the program needs of its process and machine: memory, signals, name lookups and files.
+//! What the program needs of its process and machine: signals, name lookups and files.
 
-#[cfg(feature = "servers")]
-pub mod allocator;
 pub mod ended_by_signal;
 pub mod git;
 pub mod hidden_tokens;

@@ -133,7 +133,7 @@ fn time_limit(text: &str) -> Result<u32, String> {
 }
 
 /// Parses a size in MiB, or with a unit.
-pub(super) fn mebibytes<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
+pub fn mebibytes<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let size =
         spec::reader::parse_mebibytes(text).filter(|size| (0.0..1e15).contains(size) && size.fract() == 0.0);
     let size = size.and_then(|size| T::try_from(size as u64).ok());

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail, ensure};
 
 /// The script that users run, too. It verifies the checksum.
-const INSTALL_SCRIPT: &str = include_str!("../../../install.sh");
+const INSTALL_SCRIPT: &str = include_str!("../../../../install.sh");
 
 /// Returns the path of the Linux program of this version, for an architecture as `uname -m` prints it.
 pub fn fetch(version: &str, arch: &str) -> anyhow::Result<PathBuf> {

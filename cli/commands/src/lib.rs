@@ -1,0 +1,18 @@
+//! The client's commands of `clusterctl`. This crate uses none of the servers' crates, so an edit of a server doesn't compile it again.
+//!
+//! [`args`] defines the commands. [`verbs`] has everything that talks to a master, and [`provision`] what changes machines over SSH.
+//! Public items are there for the program, and are no interface for others.
+
+#![allow(missing_docs, reason = "clap would show a comment on an option as its help")]
+
+pub mod args;
+pub mod backup_target;
+pub mod connection;
+pub mod contexts;
+pub mod host;
+pub mod output;
+pub mod provision;
+mod shared;
+pub mod verbs;
+
+pub use shared::ids;
