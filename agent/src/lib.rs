@@ -17,6 +17,7 @@ pub mod held_level;
 pub mod host;
 pub mod ingress_supervisor;
 pub mod launch;
+pub mod limits;
 mod log_archiver;
 pub mod monitoring;
 pub mod mutants;

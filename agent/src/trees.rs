@@ -10,19 +10,20 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
 use base::ids::{AgentId, TreeId, TreeKey};
-use base::limits::{
-    CACHED_TREE_SECONDS_MAX, FETCH_SILENCE_SECONDS_MAX, MANIFEST_BYTES_MAX, SMALL_BODY_BYTES_MAX,
-};
+use base::limits::MANIFEST_BYTES_MAX;
 use blobs::{BlockRef, BlockStore, LocalTree};
+use spec::limits::FETCH_SILENCE_SECONDS_MAX;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
+use transfer::limits::SMALL_BODY_BYTES_MAX;
 use transfer::{
     LeaderCall, Patience, StoreCall, StoreRequest, TransferBody, TransferError, TransferResult, TreePart,
     TreeSources,
 };
 
 use crate::connection::leader_client::LeaderClient;
+use crate::limits::CACHED_TREE_SECONDS_MAX;
 use crate::sandbox::task_files::{PUBLIC_VARIANT, owner_of, read_only_tree, variant_for, variant_of};
 use crate::task::FilesUser;
 

@@ -12,6 +12,7 @@
 //! questions once, and `loop_detection` detects resolvers that lead back here.
 
 pub mod forward;
+pub mod limits;
 mod metrics;
 mod net;
 pub mod resolver;

@@ -182,7 +182,7 @@ fn the_task_returns_to_the_source_when_the_disk_of_the_target_hangs() -> anyhow:
         thaw.arg("--unfreeze").arg(volumes);
         let frozen = FrozenDisk(thaw);
         run_command(target.command("fsfreeze").arg("--freeze").arg(volumes))?;
-        std::thread::sleep(std::time::Duration::from_secs(base::limits::HELD_STALL_SECONDS));
+        std::thread::sleep(std::time::Duration::from_secs(master::limits::HELD_STALL_SECONDS));
         wait_for("the failure of the move", || Ok(problems(&cluster)?.contains("no progress")))?;
         assert_eq!((rows(&cluster)?.as_str(), &volume(&cluster)?["host"]), ("first\n", &Value::from("m1")));
         drop(frozen);

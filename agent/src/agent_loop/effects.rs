@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ids::{AgentId, TaskId, framework_id};
-use base::limits::{AGENT_EXEC_SESSIONS_MAX, LOG_STREAMS_MAX};
 use spec::app::App;
+use spec::limits::LOG_STREAMS_MAX;
 use spec::task::runtime::RuntimeKind;
 use spec::wire::exec::{ExecMessage, ExecResult};
 use spec::wire::{INPUT_WINDOW, OpenExec, OpenLog, StreamError};
@@ -31,6 +31,7 @@ use crate::launch::environment::{EnvInput, environment};
 use crate::launch::gang::GangMember;
 use crate::launch::parts;
 use crate::launch::rights::{self, LaunchSecrets};
+use crate::limits::AGENT_EXEC_SESSIONS_MAX;
 use crate::monitoring::usage;
 use crate::options::join_ranges;
 use crate::runtimes::docker;

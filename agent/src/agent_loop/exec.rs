@@ -4,7 +4,6 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use base::limits::EXEC_IDLE_SECONDS_MAX;
 use futures_util::StreamExt;
 use spec::task::volumes::VolumeKey;
 use spec::wire::OpenExec;
@@ -13,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::task_streams::TaskStreamSender;
+use crate::limits::EXEC_IDLE_SECONDS_MAX;
 use crate::storage::volumes::freezer::Freezer;
 use crate::task::{ExecInput, ExecOutput, ExecSession, Runtime, RuntimeError};
 

@@ -23,7 +23,7 @@ use crate::storage::data_dir::{DataDir, DiskError, io_error};
 use crate::storage::hollow_identities::HollowIdentities;
 
 /// Maximum number of agents that connect to a master at once. Masters accept 512 unregistered connections of one address
-/// ([`base::limits::OPENING_CONNECTIONS_PER_ADDRESS_MAX`]).
+/// (the master's `OPENING_CONNECTIONS_PER_ADDRESS_MAX`).
 const CONNECTING_MAX: usize = 64;
 /// Interval at which progress is logged and the identities of the agents are saved.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

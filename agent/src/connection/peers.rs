@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use base::ids::KeyId;
-use base::limits::FETCH_SILENCE_SECONDS_MAX;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use identity::{CertificateDer, NodeStream, PresentedCertificate, TrustedMasters};
+use spec::limits::FETCH_SILENCE_SECONDS_MAX;
 use system::connection_limits::{ConnectionLimits, ConnectionSlot, Limiter};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

@@ -18,7 +18,6 @@ use std::fmt;
 use std::ops::Bound;
 
 use base::ids::{AppId, InstanceId, Owner, TaskId};
-use base::limits::{FETCHES_MAX, FETCHES_PER_APP_MAX, LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
 use base::time::Timestamp;
 use spec::app::App;
 use spec::app::devices::DeviceId;
@@ -30,6 +29,7 @@ use uuid::Uuid;
 
 use super::Core;
 use super::task::{LocalTask, Phase};
+use crate::limits::{FETCHES_MAX, FETCHES_PER_APP_MAX, LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
 
 /// The resources, ports and launch slot that one task occupies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -38,7 +38,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::{InstanceId, TaskId};
-use base::limits::AGENT_TASKS_HELD_MAX;
 use base::time::Timestamp;
 use spec::app::App;
 use spec::primitives::resources::Resources;
@@ -48,6 +47,8 @@ use spec::task::runtime::Runtimes;
 use spec::task::volumes::VolumeKey;
 use spec::wire::{Assignments, Fence, KillTask, RunTask, TaskControl, TaskReport, TaskState};
 use uuid::Uuid;
+
+use crate::limits::AGENT_TASKS_HELD_MAX;
 
 pub use checkpoint::{AgentCheckpoint, TaskCheckpoint, TaskStage};
 pub use effect::{CheckTarget, Effect, LaunchRequest};

@@ -5,9 +5,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use base::limits::AGENT_DEVICES_MAX;
 use spec::app::App;
 use spec::app::devices::{Device, DeviceId, GPU, is_node};
+use spec::limits::AGENT_DEVICES_MAX;
 use spec::task::runtime::RuntimeKind;
 use tokio::sync::oneshot;
 use tracing::warn;

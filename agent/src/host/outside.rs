@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use base::limits::AGENT_ADDRESSES_MAX;
+use spec::limits::AGENT_ADDRESSES_MAX;
 use spec::wire::{OutsideAccess, is_public_ip};
 
 use super::interface;

@@ -4,11 +4,11 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use base::ids::TaskId;
-use base::limits::ARRAY_BATCH_SECONDS_MAX;
 use fs_tree::confined_dir::ConfinedDir;
 use rustix::fs::OFlags;
 use spec::app::App;
 use spec::job::batch::NEXT_INDEXES;
+use spec::limits::ARRAY_BATCH_SECONDS_MAX;
 
 use super::gang::quoted;
 

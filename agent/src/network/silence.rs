@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use base::limits::WATCHED_MACHINES_MAX;
 use spec::wire::network::machine_address;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
@@ -14,6 +13,7 @@ use super::interrupted::Interrupted;
 use super::supervisor::NetworkInput;
 use super::tunnel_watch::WorkingNetwork;
 use super::{echo, on_own_thread, resets};
+use crate::limits::WATCHED_MACHINES_MAX;
 
 const ROUND: Duration = Duration::from_millis(800);
 /// Unanswered pings in a row after which a machine is silent.

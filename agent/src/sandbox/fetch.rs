@@ -19,13 +19,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::hex;
-use base::limits::{FETCH_BYTES_MAX, FETCH_SECONDS_MAX, FETCH_SILENCE_SECONDS_MAX, LARGE_XZ_FILES_MAX};
 use bytes::Bytes;
 use dns::resolver::ClusterNames;
 use futures_util::{Stream, StreamExt};
 use identity::proxy::ProxySettings;
 use ring::digest;
 use spec::app::Artifact;
+use spec::limits::{FETCH_SECONDS_MAX, FETCH_SILENCE_SECONDS_MAX};
 use spec::policy::Policy;
 use system::disk_space::DiskSpace;
 use tokio::io::AsyncWriteExt;
@@ -36,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 use super::ConfinedDir;
 use crate::host::reserve_files::is_full;
 use crate::host::user::{UnixUser, run_as};
+use crate::limits::{FETCH_BYTES_MAX, LARGE_XZ_FILES_MAX};
 
 /// Longest time for one artifact, and longest time without data from its source.
 const TOTAL_MAX: Duration = Duration::from_secs(FETCH_SECONDS_MAX);

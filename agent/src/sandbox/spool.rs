@@ -12,15 +12,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::limits::{OUTPUT_READER_SECONDS_MAX, OUTPUT_SPOOL_BYTES_MAX};
 use futures_util::{StreamExt, stream};
 use rustix::fs::{FallocateFlags, fallocate};
+use spec::limits::OUTPUT_SPOOL_BYTES_MAX;
 use spec::streams::log_frame::PART_BYTES_MAX;
 use spec::streams::run_output::RELEASED;
 use spec::wire::OpenLog;
 use system::{clock, files};
 
 use super::log::read_blocking;
+use crate::limits::OUTPUT_READER_SECONDS_MAX;
 use crate::task::{LogPart, LogStream, RuntimeError};
 
 /// The directory of spools, in the agent's data directory.

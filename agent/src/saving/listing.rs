@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use base::limits::TREE_ENTRIES_MAX;
+use blobs::limits::TREE_ENTRIES_MAX;
 use blobs::{TreeEntry, TreeEntryKind};
 use serde::{Deserialize, Serialize};
 use spec::job::saved_files::sandbox_path;

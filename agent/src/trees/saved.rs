@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::ids::{GroupId, TaskId, TreeId, TreeKey};
-use base::limits::SMALL_BODY_BYTES_MAX;
 use blobs::{BlockStore, LocalTree, Scan, Tree, TreeEntry, TreeEntryKind};
 use spec::job::saved_files::sandbox_path;
 use tokio::time::{Instant, sleep};
+use transfer::limits::SMALL_BODY_BYTES_MAX;
 use transfer::{
     LeaderCall, SaveRequest, StoreRequest, TaskPath, TransferBody, TransferError, TransferResult,
 };

@@ -1,7 +1,7 @@
 //! The errors of [`MasterClient`](crate::MasterClient), and the text of a master's error response.
 
+use api::limits::BODY_BYTES_MAX;
 use api::{BlockingDeployment, ErrorBody};
-use base::limits::BODY_BYTES_MAX;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 
 use anyhow::{Context, bail, ensure};
-use base::limits::BUCKET_CA_BYTES_MAX;
+use api::limits::BUCKET_CA_BYTES_MAX;
 use spec::backups::BackupTarget;
 
 use crate::output::terminal;

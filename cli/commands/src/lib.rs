@@ -10,6 +10,7 @@ pub mod backup_target;
 pub mod connection;
 pub mod contexts;
 pub mod host;
+mod limits;
 pub mod output;
 pub mod provision;
 mod shared;

@@ -6,9 +6,9 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use api::AgentDetails;
 use base::ids::{GroupId, JobId};
-use base::limits::{NOTICE_SECONDS_MAX, PATTERN_TEXT_BYTES_MAX};
 use spec::app::EnvValue;
 use spec::job::{Job, JobConstraint, JobOperator, NUMBERED_LABEL, Notice, NoticeSignal, TEMPORARY_LABEL};
+use spec::limits::{NOTICE_SECONDS_MAX, PATTERN_TEXT_BYTES_MAX};
 
 use crate::Variables;
 use crate::launch::{GRACE_SECONDS, LAUNCH_VARIABLE, OutputFiles, REQUEUE_CODE, ScriptLaunch, is_of_job};
@@ -99,9 +99,9 @@ pub fn job_at(
         "--array cannot be combined with several machines: submit a job for each index"
     );
     ensure!(
-        nodes <= base::limits::GANG_HOSTS_MAX,
+        nodes <= spec::limits::GANG_HOSTS_MAX,
         "a job has at most {} machines",
-        base::limits::GANG_HOSTS_MAX
+        spec::limits::GANG_HOSTS_MAX
     );
     let hosts = BTreeSet::from_iter(machines.iter().flatten().map(|agent| agent.hostname.as_str()));
     let is_used =

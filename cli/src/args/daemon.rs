@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use base::limits;
 use clap::{Args, ValueEnum};
 use commands::args::{duration, duration_text, mebibytes};
 use master::context::options::ClusterLabel;
@@ -139,7 +138,7 @@ pub struct SandboxArgs {
 pub struct AgentLimitArgs {
     /// Maximum number of tasks placed on one agent. A lower value stops no running task; simulated agents have
     /// no limit.
-    #[arg(long, default_value_t = limits::AGENT_TASKS_MAX, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = planner::limits::AGENT_TASKS_MAX, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_tasks_per_agent: u32,
 }
 
@@ -304,7 +303,7 @@ pub struct AgentArgs {
     pub disk: Option<u64>,
     /// NVIDIA GPUs for tasks; all GPUs of the machine by default. Of the agents on one machine, only one can have
     /// them: start the others with 0.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=limits::AGENT_DEVICES_MAX as i64))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=spec::limits::AGENT_DEVICES_MAX as i64))]
     pub gpus: Option<u32>,
     /// Other devices for tasks, each with a name that apps ask for and its device node, such as
     /// fpga=/dev/fpga0,fpga=/dev/fpga1.

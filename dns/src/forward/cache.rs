@@ -23,10 +23,10 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
-use base::limits::DNS_KEPT_ANSWERS_BYTES_MAX;
 use base::time::Timestamp;
 use system::connection_limits::limit_key;
 
+use crate::limits::DNS_KEPT_ANSWERS_BYTES_MAX;
 use crate::wire::packet;
 
 /// Memory for all other answers: those about names that do not exist, and unusual ones.

@@ -26,7 +26,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use base::limits::{DNS_FAILURE_SECONDS_MAX, DNS_FORWARDS_MAX};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use hickory_proto::op::ResponseCode;
@@ -42,6 +41,7 @@ use crate::forward::loop_detection::LoopDetector;
 use crate::forward::network_names::NetworkNames;
 use crate::forward::resolv_conf::{ClusterServers, ResolvConf};
 use crate::forward::settings::{ForwardSettings, ForwardZone, ResolverList};
+use crate::limits::{DNS_FAILURE_SECONDS_MAX, DNS_FORWARDS_MAX};
 use crate::lock;
 use crate::metrics::{CacheResult, DnsMetrics, ForwardResult};
 use crate::net::client::{self, Timeouts};

@@ -19,7 +19,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::limits::DNS_LEADERLESS_SECONDS_MAX;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use system::connection_limits::ConnectionSlot;
@@ -29,6 +28,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::forward::Upstream;
+use crate::limits::DNS_LEADERLESS_SECONDS_MAX;
 use crate::net::client::secure_random;
 use crate::server::encoded_answers::EncodedAnswers;
 use crate::server::shared_zone::SharedZone;

@@ -9,8 +9,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use base::limits::DNS_LARGE_ANSWERS_PER_NETWORK_MAX;
 use base::random::splitmix64;
+
+use crate::limits::DNS_LARGE_ANSWERS_PER_NETWORK_MAX;
 
 /// Number of counters, which take 32 KiB. Networks with the same counter share the limit.
 const COUNTERS: usize = 4096;

@@ -16,11 +16,6 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use base::limits::{
-    DNS_CONNECTIONS_MAX, DNS_CONNECTIONS_PER_ADDRESS_MAX, DNS_DEFERRED_MAX,
-    DNS_LARGE_ANSWERS_PER_NETWORK_MAX, DNS_UNREAD_BYTES_MAX, DNS_UNREAD_PER_ADDRESS_BYTES_MAX,
-    DNS_WAITING_MAX,
-};
 use hickory_proto::op::ResponseCode;
 use system::connection_limits::{
     Activity, ConnectionLimits, ConnectionSlot, Limiter, UnreadBytes, WorkGuard,
@@ -36,6 +31,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::forward::Upstream;
 use crate::forward::network_names::{self, NetworkName};
+use crate::limits::{
+    DNS_CONNECTIONS_MAX, DNS_CONNECTIONS_PER_ADDRESS_MAX, DNS_DEFERRED_MAX,
+    DNS_LARGE_ANSWERS_PER_NETWORK_MAX, DNS_UNREAD_BYTES_MAX, DNS_UNREAD_PER_ADDRESS_BYTES_MAX,
+    DNS_WAITING_MAX,
+};
 use crate::lock;
 use crate::metrics::{DnsMetrics, ResponseCounts};
 use crate::net::client::{frame, read_frame, secure_random};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use base::limits::{DNS_FORWARDS_MAX, DNS_WAITING_MAX};
 use futures_util::future::join_all;
+use gantry_dns::limits::{DNS_FORWARDS_MAX, DNS_WAITING_MAX};
 use gantry_dns::server::{MasterNames, ZoneFreshness};
 use gantry_dns::{Upstream, packet};
 use hickory_proto::op::{Message, ResponseCode};

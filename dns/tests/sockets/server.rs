@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use base::limits::DNS_CONNECTIONS_PER_ADDRESS_MAX;
+use gantry_dns::limits::DNS_CONNECTIONS_PER_ADDRESS_MAX;
 use gantry_dns::{ForwardSettings, ForwardZone, ResolverList, Upstream, packet, shared_port};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;

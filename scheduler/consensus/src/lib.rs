@@ -15,6 +15,7 @@
 //! ```
 
 mod driver;
+mod limits;
 mod node;
 pub mod store;
 #[cfg(any(test, feature = "testing"))]
@@ -36,7 +37,7 @@ pub use raft::eraftpb::Message;
 pub use store::{CommitLatency, CommitStats};
 
 /// Maximum size of an entry; a raft message carries about as much.
-pub const MAX_ENTRY_BYTES: usize = base::limits::ENTRY_BYTES_MAX;
+pub const MAX_ENTRY_BYTES: usize = crate::limits::ENTRY_BYTES_MAX;
 
 /// Maximum size of a batch of entries that are proposed at once, in bytes.
 pub const MAX_BATCH_BYTES: usize = 8 << 20;

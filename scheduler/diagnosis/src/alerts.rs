@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ids::{GroupId, JobId};
-use base::limits::ALERTS_MAX;
 use base::time::Timestamp;
 use mutants::Mutant;
 use spec::backups::BackupSubject;
+use state::limits::ALERTS_MAX;
 use state::{Alert, AlertChanges, State, short_task};
 
 use crate::problems::{Problem, ProblemCause, ProblemKind, Severity, group_by_cause};

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::{AgentId, AppId, GroupId};
-use base::limits::FORECAST_TASKS_MAX;
 use mutants::Mutant;
 use planner::placement::{AgentIndex, PlanOptions, TaskDemand, place};
 use serde::{Deserialize, Serialize};
 use spec::app::{App, UnreachableStrategy};
 use spec::wire::RestartStage;
 use state::{Agent, Goal, Majority, Presence, ReplicaRole, State, Task, Volume};
+
+use crate::limits::FORECAST_TASKS_MAX;
 
 /// Number of machines, the fullest, for which the leader keeps a forecast.
 const WATCHED_MAX: usize = 10;

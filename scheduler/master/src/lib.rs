@@ -14,6 +14,7 @@ pub mod certificates;
 pub mod context;
 pub mod dns_zone;
 pub mod leader;
+pub mod limits;
 pub mod notifications;
 pub mod quorum;
 pub mod recovery;

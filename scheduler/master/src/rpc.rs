@@ -7,10 +7,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, thread};
 
-use base::limits::{
-    AGENT_CONNECTIONS_MAX, MASTER_CONNECTIONS_MAX, OPENING_CONNECTIONS_MAX,
-    OPENING_CONNECTIONS_PER_ADDRESS_MAX,
-};
 use identity::stream::DetachedStream;
 use identity::{NodeStream, request};
 use system::connection_limits::{Activity, ConnectionLimits, ConnectionSlot, Limiter};
@@ -28,6 +24,10 @@ use crate::certificates;
 use crate::context::MasterContext;
 use crate::context::caller::Caller;
 use crate::context::connections::Remote;
+use crate::limits::{
+    AGENT_CONNECTIONS_MAX, MASTER_CONNECTIONS_MAX, OPENING_CONNECTIONS_MAX,
+    OPENING_CONNECTIONS_PER_ADDRESS_MAX,
+};
 use crate::quorum::peers::{self, Peers};
 use crate::transport::handshake::HandshakePermit;
 

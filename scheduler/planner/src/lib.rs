@@ -8,6 +8,7 @@
 pub mod autoscaling;
 pub mod control;
 pub mod front_door;
+pub mod limits;
 pub mod memory_estimates;
 pub mod placement;
 pub mod preemption;

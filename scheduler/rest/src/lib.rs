@@ -17,6 +17,7 @@ mod context;
 mod handlers;
 pub(crate) mod json;
 mod leader;
+pub mod limits;
 mod mesos_dns;
 mod openapi;
 mod pages;

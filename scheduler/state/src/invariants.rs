@@ -6,17 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::{AgentId, AppId, GroupId, JobId, Owner, RunId, TaskId};
-use base::limits::{
-    ACCESS_TOKENS_MAX, AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX, FAILURES_MAX, GROUP_POLICIES_MAX,
-    GROUP_VERSIONS_MAX, JOIN_TOKENS_MAX, QUOTAS_MAX, SECRETS_MAX,
-};
 use imbl::{OrdMap, OrdSet};
 use spec::app::App;
 use spec::app::devices::DeviceId;
+use spec::limits::FAILURES_MAX;
 use spec::primitives::resources::Resources;
 use spec::task::volumes::VolumeKey;
 
 use crate::apply::service_ports;
+use crate::limits::{
+    ACCESS_TOKENS_MAX, AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX, GROUP_POLICIES_MAX, GROUP_VERSIONS_MAX,
+    JOIN_TOKENS_MAX, QUOTAS_MAX, SECRETS_MAX,
+};
 use crate::model::{
     Access, AccessRole, Agent, AppEntry, AppliedEntry, Condition, DeploymentAction, Event, GangCounts, Goal,
     Group, JobEntry, Lock, Presence, Run, Scheduling, State, StopReason, Task, VolumeClaim, VolumeCopy,

@@ -11,6 +11,7 @@ mod derived;
 pub mod feasibility;
 mod format;
 mod invariants;
+pub mod limits;
 mod model;
 mod observed_conditions;
 #[cfg(any(test, feature = "testing"))]

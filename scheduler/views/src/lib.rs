@@ -4,5 +4,6 @@
 
 pub mod documents;
 pub mod json;
+pub mod limits;
 pub mod lookup;
 pub mod request;

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::ids::{AgentId, GroupId, TreeId, TreeKey};
-use base::limits::UNUSED_TREE_SECONDS_MAX;
 use base::time::Timestamp;
 use serde_json::json;
 use spec::app::{App, TaskFiles};
 use spec::wire::AgentInfo;
+use state::limits::UNUSED_TREE_SECONDS_MAX;
 use state::testing::cluster::{TestState, app, info};
 use state::{Command, ImageTag, SchedulingChange, StoreCommand, TreeHealth};
 

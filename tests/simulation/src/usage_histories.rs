@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use base::ids::{GroupId, TaskId};
-use base::limits::USAGE_DAYS_MAX;
 use base::time::Timestamp;
 use serde_json::json;
 use spec::wire::TaskState;
+use state::limits::USAGE_DAYS_MAX;
 use state::testing::cluster::TestState;
 use state::testing::fixture::job;
 use state::testing::runs::job_id;

@@ -5,11 +5,11 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use base::limits::OUTPUT_SPOOL_BYTES_MAX;
 use gantry_tests::{NOISE_BLOCK_BYTES, TestImage, noise_block};
 use harness::{ProcessCluster, RestClient, find_processes, programs_dir, stop, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
+use spec::limits::OUTPUT_SPOOL_BYTES_MAX;
 
 /// Size of the large output in MiB, unless `GANTRY_TEST_OUTPUT_MIB` sets another: more than logs and spools hold.
 const OUTPUT_MIB: usize = 96;

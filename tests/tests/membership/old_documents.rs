@@ -4,11 +4,11 @@
 use std::net::SocketAddr;
 
 use base::ids::AppId;
-use base::limits::{DEPENDENCIES_MAX, ID_SEGMENTS_MAX};
 use gantry_tests::in_process::{TestMasters, request, store_apps};
 use scheduler::master::MasterStart;
 use serde_json::{Value, json};
 use spec::app::App;
+use spec::limits::{DEPENDENCIES_MAX, ID_SEGMENTS_MAX};
 use spec::validation::features::Features;
 
 /// Returns an app as an older release may have stored it: `id` and `dependencies` are not validated.

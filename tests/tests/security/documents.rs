@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use base::ids::AppId;
-use base::limits::{DEPENDENCIES_FOLLOWED_MAX, DEPENDENCIES_MAX, DEPLOYMENTS_MAX, PORTS_MAX};
 use faults::rest;
 use gantry_tests::in_namespace;
 use gantry_tests::in_process;
@@ -14,8 +13,10 @@ use harness::wait_until;
 use master::context::options::MasterOptions;
 use serde_json::{Value, json};
 use spec::app::App;
+use spec::limits::{DEPENDENCIES_MAX, PORTS_MAX};
 use spec::validation::features::Features;
 use state::SERVICE_PORTS;
+use state::limits::{DEPENDENCIES_FOLLOWED_MAX, DEPLOYMENTS_MAX};
 
 use crate::security::attacked_cluster::{AttackedCluster, app, wait_until_running};
 

@@ -354,7 +354,7 @@ fn unfinished_frames_cost_little_memory() -> anyhow::Result<()> {
         let memory = target.memory_of_masters();
         let (before, address) = (memory()?, masters(&target)?.0[0].info.rpc);
         target.run_attack(|_| {
-            let mut part = (base::limits::FRAME_BYTES_MAX as u32).to_be_bytes().to_vec();
+            let mut part = (spec::limits::FRAME_BYTES_MAX as u32).to_be_bytes().to_vec();
             part.resize(UNFINISHED_BYTES, 1);
             let ended = AtomicBool::new(false);
             let used = std::thread::scope(|scope| {

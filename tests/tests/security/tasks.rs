@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use agent::limits::{LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
 use agent::sandbox::log;
 use anyhow::{Context, ensure};
-use base::limits::{LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
 use faults::netns_cluster::Role;
 use faults::{rest, task_processes, verify};
 use gantry_tests::{TestImage, containers, in_namespace};

@@ -8,7 +8,6 @@ mod masters;
 use std::path::Path;
 use std::time::Duration;
 
-use base::limits::{AGENT_EXEC_SESSIONS_MAX, EXEC_IDLE_SECONDS_MAX};
 use serde_json::{Value, json};
 use spec::app::JsonApp;
 use spec::policy::Policy;
@@ -27,6 +26,7 @@ use crate::core::checks::probe_spec::{ProbeAction, ProbeSpec};
 use crate::core::tests::task;
 use crate::host::machine::tests::SmallDisk;
 use crate::launch::environment::tests::app;
+use crate::limits::{AGENT_EXEC_SESSIONS_MAX, EXEC_IDLE_SECONDS_MAX};
 use crate::options::RuntimeChoice;
 use crate::probes::prober::{PROBES_MAX, probe};
 use crate::sandbox::Sandboxes;

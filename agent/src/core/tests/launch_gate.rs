@@ -1,9 +1,8 @@
 //! Tests of launches that are delayed: by tasks that are being killed, and by the limits on concurrent
 //! launches.
 
-use base::limits::{FETCHES_PER_APP_MAX, LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
-
 use super::*;
+use crate::limits::{FETCHES_PER_APP_MAX, LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
 
 /// An agent with four cores.
 fn machine() -> SavedCore {

@@ -149,7 +149,7 @@ unsafe fn bpf<T>(command: c_int, attributes: &T) -> io::Result<RawFd> {
 
 #[cfg(test)]
 mod tests {
-    use base::limits::PORTS_MAX;
+    use spec::limits::PORTS_MAX;
 
     use super::*;
 

@@ -3,10 +3,10 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use base::limits::AGENT_DEVICES_MAX;
 use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest};
 use spec::app::DockerParameter;
 use spec::app::devices::is_node;
+use spec::limits::AGENT_DEVICES_MAX;
 
 use super::create::host;
 use super::parameters;

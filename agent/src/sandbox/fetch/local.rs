@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 
-use base::limits::FETCH_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use rustix::fs::{Mode, OFlags, PROC_SUPER_MAGIC};
@@ -11,6 +10,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::{SourceContent, too_large, with_silence_limit};
 use crate::host::user::{UnixUser, run_as};
+use crate::limits::FETCH_BYTES_MAX;
 use fs_tree::confined_dir::open_regular;
 
 /// Maximum number of files that are read at the same time. A file system that does not answer (NFS, FUSE)

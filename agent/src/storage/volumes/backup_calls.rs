@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use backups::{FileContent, NamedFile, OpenSnapshot, Repository, Watch};
 use base::ids::{TaskId, TreeId, TreeKey};
-use base::limits::SMALL_BODY_BYTES_MAX;
 use blobs::Capture;
 use futures_util::{StreamExt, stream};
 use rustix::fs::{Mode, OFlags};
@@ -20,6 +19,7 @@ use system::disk_space::DiskSpace;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use transfer::limits::SMALL_BODY_BYTES_MAX;
 use transfer::{
     BackupAction, BackupCall, BackupProgress, ClusterParts, StoreCall, TransferBody, TransferError,
     TransferResult, VolumeAction, VolumeCall,

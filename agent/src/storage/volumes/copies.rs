@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::TryLockError;
 
-use base::limits::VOLUME_COPIES_LISTED_MAX;
 use base::time::Timestamp;
+use spec::limits::VOLUME_COPIES_LISTED_MAX;
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::{CopyContent, CopyLabel, ReleaseGround, StoredCopy, VolumeInventory};
 use system::disk_space::{DiskPressure, DiskSpace};

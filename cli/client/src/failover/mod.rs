@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use base::limits::BODY_BYTES_MAX;
+use api::limits::BODY_BYTES_MAX;
 use base::time::Timestamp;
 use bytes::Bytes;
 use futures_util::StreamExt;

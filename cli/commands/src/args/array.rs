@@ -1,8 +1,8 @@
 //! The options of `clusterctl run` for job arrays.
 
-use base::limits::ARRAY_BATCH_MAX;
 use clap::{ArgGroup, Args};
 use spec::job::ArrayIndexes;
+use spec::limits::ARRAY_BATCH_MAX;
 
 use super::run::DEFINED;
 

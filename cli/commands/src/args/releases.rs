@@ -1,7 +1,7 @@
 //! Options about releases and previews.
 
-use base::limits::RELEASE_TEXT_BYTES_MAX;
 use clap::Args;
+use spec::limits::RELEASE_TEXT_BYTES_MAX;
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct ReleaseArgs {

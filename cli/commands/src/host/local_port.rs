@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Context;
-use base::limits::EXEC_SESSIONS_PER_ADDRESS_MAX;
+use api::limits::EXEC_SESSIONS_PER_ADDRESS_MAX;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::net::{TcpListener, TcpStream};

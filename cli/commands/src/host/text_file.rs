@@ -5,7 +5,8 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use base::limits::TEXT_FILE_BYTES_MAX;
+
+use crate::limits::TEXT_FILE_BYTES_MAX;
 
 /// Returns how messages name a file.
 pub fn shown_name(file: &str) -> &str {

@@ -7,10 +7,11 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use base::limits::TEXT_FILE_BYTES_MAX;
 use rustix::fs::fstat;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcgetwinsize, tcsetattr};
 use spec::wire::exec::TerminalSize;
+
+use crate::limits::TEXT_FILE_BYTES_MAX;
 
 /// The escape sequences that the styles of [`crate::args`] produce.
 const OWN_STYLES: [&str; 5] = ["\u{1b}[0m", "\u{1b}[1m", "\u{1b}[31m", "\u{1b}[32m", "\u{1b}[33m"];

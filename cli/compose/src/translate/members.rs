@@ -1,7 +1,7 @@
 //! `x-members` and `x-primary-check`, for services that replicate their data themselves.
 
-use base::limits::MEMBERS_MAX;
 use spec::app::{CheckCommand, HealthProtocol, PrimaryCheck};
+use spec::limits::MEMBERS_MAX;
 
 use super::Surroundings;
 use super::definition::{ContainerMount, PersistentSize, SharedMount};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use base::limits::SECRET_BYTES_MAX;
 use spec::app::Secret;
+use spec::limits::SECRET_BYTES_MAX;
 
 use super::definition::{ContainerMount, Files, Route};
 use super::draft::{AppDraft, push_unique};

@@ -6,6 +6,7 @@
 mod backend;
 mod bucket;
 mod directory;
+mod limits;
 mod pipeline;
 mod read;
 mod repository;

@@ -7,11 +7,11 @@ use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use base::limits::BLOCK_BYTES_MAX;
 use fs_tree::tar_format::{END_OF_ARCHIVE, plain_header, write_entry};
 use tar::EntryType;
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
+use crate::limits::BLOCK_BYTES_MAX;
 use crate::scan::{BlockPlace, Scan};
 use crate::tar_reader::{TarEntry, TarKind, TarReader};
 use crate::tree::{Tree, TreeEntry, TreeEntryKind, check_count, check_manifest};

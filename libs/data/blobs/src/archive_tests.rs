@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use base::limits::SPARSE_RANGES_MAX;
+use fs_tree::limits::SPARSE_RANGES_MAX;
 use fs_tree::tar_format::*;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 use tar::{EntryType, Header};

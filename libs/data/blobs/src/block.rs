@@ -4,7 +4,8 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 
-use base::limits::BLOCK_BYTES_MAX;
+use crate::limits::BLOCK_BYTES_MAX;
+
 pub(crate) use fs_tree::invalid;
 use serde::{Deserialize, Serialize};
 

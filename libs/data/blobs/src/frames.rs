@@ -2,9 +2,8 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 
-use base::limits::BLOCK_BYTES_MAX;
-
 use crate::block::{BlockHash, BlockRef, BlockSource, invalid};
+use crate::limits::BLOCK_BYTES_MAX;
 
 /// Length of an encoded [`BlockRef`], and so of the head of a frame.
 pub const BLOCK_REF_BYTES: usize = 36;

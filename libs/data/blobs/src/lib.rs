@@ -13,6 +13,7 @@ mod capture;
 pub mod edits;
 mod frame_file;
 mod frames;
+pub mod limits;
 mod pages;
 mod project;
 mod scan;

@@ -11,7 +11,6 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use base::limits::BLOCK_BYTES_MAX;
 use base::tagged::{put, take};
 use fs_tree::handle::{look_at, look_below, open_regular};
 use rustix::fs::OFlags;
@@ -19,6 +18,7 @@ use twox_hash::XxHash3_64;
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
 use crate::frames::{BLOCK_REF_BYTES, BlockReader, cut_short, encode_refs, write_frame};
+use crate::limits::BLOCK_BYTES_MAX;
 use crate::tree::Tree;
 use crate::write::{BlockChange, block_changes};
 

@@ -7,7 +7,6 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use base::limits::BLOCK_BYTES_MAX;
 use fs_tree::Walk;
 use fs_tree::handle::{
     drop_cached, is_gone, link_target, look_at, look_below, naming, open_regular, sync_file_system,
@@ -17,6 +16,7 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
+use crate::limits::BLOCK_BYTES_MAX;
 use crate::project::{IgnoredFiles, ProjectFilter};
 use crate::tree::{
     EntryExtras, FileStamp, Tree, TreeEntry, TreeEntryKind, check_count, check_depth, check_manifest,

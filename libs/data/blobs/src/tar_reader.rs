@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
-use base::limits::{ARCHIVE_HEADER_BYTES_MAX, SPARSE_RANGES_MAX};
+use fs_tree::limits::{ARCHIVE_HEADER_BYTES_MAX, SPARSE_RANGES_MAX};
 use fs_tree::metadata::{SpecialFile, Xattrs};
 use fs_tree::tar_format::{
     CHECKSUM_NOTICE, Hashed, RECORD_BYTES, checksum_trailer, padding, parse_pax, parse_time, xattr_name,

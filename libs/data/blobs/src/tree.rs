@@ -10,12 +10,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use base::ids::TreeId;
-use base::limits::{ARCHIVE_LEVELS_MAX, MANIFEST_BYTES_MAX, TREE_BYTES_MAX, TREE_ENTRIES_MAX};
+use base::limits::MANIFEST_BYTES_MAX;
 use base::tagged::{put, take};
+use fs_tree::limits::ARCHIVE_LEVELS_MAX;
 use fs_tree::metadata::{SpecialFile, Xattrs};
 use serde::{Deserialize, Serialize};
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, invalid};
+use crate::limits::{TREE_BYTES_MAX, TREE_ENTRIES_MAX};
 
 /// The first byte of a manifest.
 const FORMAT: u8 = 1;

@@ -5,12 +5,12 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use base::limits::ARCHIVE_LEVELS_MAX;
 use rustix::fs::OFlags;
 use tar::{EntryType, Header};
 
 use crate::Walk;
 use crate::handle::{link_target, open_regular};
+use crate::limits::ARCHIVE_LEVELS_MAX;
 use crate::tar_format::{END_OF_ARCHIVE, extension, pax_record, plain_header, write_entry};
 
 /// Number of unreadable files that are named.

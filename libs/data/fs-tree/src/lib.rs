@@ -6,6 +6,7 @@
 pub mod confined_dir;
 mod copy;
 pub mod handle;
+pub mod limits;
 pub mod metadata;
 mod pack;
 mod pack_source;

@@ -11,12 +11,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use base::limits::{SPARSE_RANGES_MAX, VOLUME_LEVELS_MAX};
 use rustix::fs::{OFlags, SeekFrom, Timespec};
 use rustix::io::Errno;
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use crate::handle::{link_target, look_at, naming, open_regular};
+use crate::limits::{SPARSE_RANGES_MAX, VOLUME_LEVELS_MAX};
 use crate::metadata::{SpecialFile, read_xattrs};
 use crate::tar_format::{
     CHECKSUM_NOTICE, END_OF_ARCHIVE, Hashed, RECORD_BYTES, checksum_trailer, extension, format_time, padding,

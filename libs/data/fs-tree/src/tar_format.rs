@@ -7,11 +7,11 @@ use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use base::limits::ARCHIVE_HEADER_BYTES_MAX;
 use rustix::fs::Timespec;
 use tar::{EntryType, Header};
 
 use crate::invalid;
+use crate::limits::ARCHIVE_HEADER_BYTES_MAX;
 
 /// The unit of tar archives, and of `st_blocks`.
 pub const RECORD_BYTES: usize = 512;

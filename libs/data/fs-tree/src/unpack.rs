@@ -7,10 +7,10 @@ use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use base::limits::{ARCHIVE_BYTES_MAX, ARCHIVE_ENTRIES_MAX, ARCHIVE_HEADER_BYTES_MAX, ARCHIVE_LEVELS_MAX};
 use tar::{Archive, Entry, EntryType};
 use tokio_util::sync::CancellationToken;
 
+use crate::limits::{ARCHIVE_BYTES_MAX, ARCHIVE_ENTRIES_MAX, ARCHIVE_HEADER_BYTES_MAX, ARCHIVE_LEVELS_MAX};
 use crate::{ConfinedDir, check_not_cancelled};
 
 /// Limits for the content of an archive, so that no archive can fill the disk or the memory.

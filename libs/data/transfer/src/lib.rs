@@ -9,6 +9,7 @@ mod body;
 mod calls;
 mod error;
 mod flow;
+pub mod limits;
 mod mirror_calls;
 mod patience;
 mod store_calls;

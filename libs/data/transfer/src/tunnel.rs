@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use base::ids::AgentId;
-use base::limits::SMALL_BODY_BYTES_MAX;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::BoxFuture;
@@ -25,6 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::body::{TransferBody, interrupted};
 use crate::error::{TransferError, TransferResult};
+use crate::limits::SMALL_BODY_BYTES_MAX;
 
 /// First bytes of a tunnel.
 pub const MAGIC: [u8; 4] = *b"GNTB";

@@ -8,6 +8,7 @@
 pub mod dial;
 pub mod http_client;
 pub mod key_file;
+pub mod limits;
 pub mod proxy;
 pub mod public_tls;
 pub mod request;

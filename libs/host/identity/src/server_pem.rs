@@ -1,6 +1,5 @@
 //! Checks a server's certificate and key in PEM, before an ingress gets them.
 
-use base::limits::CERTIFICATE_CHAIN_BYTES_MAX;
 use base::time::Timestamp;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -8,6 +7,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use webpki::EndEntityCert;
 
 use crate::key_file::to_pem;
+use crate::limits::CERTIFICATE_CHAIN_BYTES_MAX;
 use crate::tls::{crypto_provider, expiry};
 
 /// A certificate that is valid for a host, and its key.

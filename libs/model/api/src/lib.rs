@@ -43,6 +43,7 @@ pub mod host_lists;
 mod images;
 mod ingress;
 mod jobs;
+pub mod limits;
 mod load;
 mod logs;
 mod machines;

@@ -14,6 +14,7 @@ pub mod backups;
 pub mod dns;
 pub mod explain;
 pub mod job;
+pub mod limits;
 pub mod policy;
 pub mod primitives;
 pub mod quota;
@@ -39,7 +40,7 @@ pub mod image_pull {
 }
 
 pub use app::{cluster_network, devices, pod, routing};
-pub use base::{ids, limits, serde_as_tagged_fields, tagged_fields};
+pub use base::{ids, serde_as_tagged_fields, tagged_fields};
 pub use explain::{document_hints, error_words, field_change};
 pub use primitives::{hex, lru, random, resources, tagged, time};
 pub use streams::{log_frame, log_time, run_output, usage_history};

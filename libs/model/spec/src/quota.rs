@@ -2,10 +2,10 @@
 //!
 //! Unlike the limits of a policy, which refuse definitions, a quota counts the tasks that exist, and makes others wait.
 
-use base::limits::QUOTA_AMOUNT_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::limits::QUOTA_AMOUNT_MAX;
 use crate::primitives::resources::Resources;
 use crate::validation::violation::{Violation, Violations};
 

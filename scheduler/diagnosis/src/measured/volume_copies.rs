@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::{AgentId, GroupId};
-use base::limits::VOLUME_COPIES_LISTED_MAX;
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
+use spec::limits::VOLUME_COPIES_LISTED_MAX;
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::{SnapshotStrain, StoredCopy, VolumeInventory};
 use state::{Presence, Replica, ReplicaRole, State, VolumeClaim, VolumeCopy};

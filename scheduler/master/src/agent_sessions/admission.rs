@@ -3,9 +3,9 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use base::limits::AGENT_ADDRESSES_MAX;
 use spec::app::check_role;
 use spec::app::devices::check_devices;
+use spec::limits::AGENT_ADDRESSES_MAX;
 use spec::wire::{
     AgentInfo, Fence, FenceCheck, Hello, OutsideAccess, VERSION, VERSION_0_2, VERSION_0_3, VERSION_MIN,
     check_attributes,

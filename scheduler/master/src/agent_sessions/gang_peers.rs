@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
-use base::limits::GANG_HOSTS_MAX;
 use base::random::splitmix64;
+use spec::limits::GANG_HOSTS_MAX;
 use spec::wire::{AgentInfo, Assignments, GangPeers};
 use state::{Run, State, Task};
 

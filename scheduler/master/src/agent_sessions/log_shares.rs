@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use base::ids::KeyId;
-use base::limits::AGENT_CONNECTIONS_MAX;
 use state::{Command, Outcome};
 use tokio::sync::Semaphore;
 
 use crate::context::{CommandError, MasterContext};
+use crate::limits::AGENT_CONNECTIONS_MAX;
 
 /// Bytes of the commands that the agents with one key have in the log at once. They fill two entries, so that a process with a
 /// thousand simulated agents can have one written while the next one is gathered.

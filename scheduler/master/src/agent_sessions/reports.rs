@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::ids::{AgentId, TaskId};
-use base::limits::HEALTH_CHECKS_MAX;
+use spec::limits::HEALTH_CHECKS_MAX;
 use spec::task::image::ImageHealth;
 use spec::wire::{HealthReport, MachineConditions, ReadinessReport, TaskReport};
 use state::feasibility::AppTaskCounts;

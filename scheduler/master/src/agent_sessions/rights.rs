@@ -1,8 +1,8 @@
 //! Adds to assignments what the tasks may do and the secrets that they get.
 
 use base::ids::AppId;
-use base::limits::TASK_SECRETS_MAX;
 use spec::wire::{Assignments, MasterMessage, TaskRights, TaskSecret};
+use state::limits::TASK_SECRETS_MAX;
 use state::{State, Task, secret_purpose};
 
 use crate::context::MasterContext;

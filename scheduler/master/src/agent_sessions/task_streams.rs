@@ -7,13 +7,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use base::limits::SMALL_BODY_BYTES_MAX;
 use identity::NodeStream;
 use spec::wire::{
     INPUT_WINDOW, MasterMessage, OpenExec, OpenLog, PrePull, STREAM_WINDOW, StreamError, VERSION_0_3,
 };
 use system::connection_limits::{ConnectionSlot, UnreadBytes};
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use transfer::limits::SMALL_BODY_BYTES_MAX;
 
 use super::AgentServer;
 use super::connection::Connection;

@@ -10,7 +10,6 @@ use std::{fmt, fs, io};
 
 use arc_swap::ArcSwapOption;
 use base::ids::{KeyId, MasterId};
-use base::limits::AGENT_CONNECTIONS_MAX;
 use base::time::Timestamp;
 use dns::names::MASTER_NAMES;
 use identity::request::ClusterKeys;
@@ -26,6 +25,7 @@ use tokio::sync::watch;
 
 use super::caller::{Caller, CertifiedKey};
 use crate::context::options::{MACHINE_NAME, MasterOptions};
+use crate::limits::AGENT_CONNECTIONS_MAX;
 
 /// The file in the data directory of a master.
 const KEYS_FILE: &str = "keys.pem";

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ids::{AgentId, JobId, RunId};
-use base::limits::HOOK_JOB_SECONDS_MAX;
 use futures_util::future::join_all;
 use planner::front_door::{FrontDoor, hook_variables};
 use state::agent_condition::ObservedConditions;
@@ -21,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::context::MasterContext;
+use crate::limits::HOOK_JOB_SECONDS_MAX;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Time for an ingress to accept a connection. A lost SYN is repeated after a second.

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use base::ids::{JobId, RunId};
-use base::limits::DNS_JOB_SECONDS_MAX;
 use state::{Command, JobCommand, Outcome, RunOutcome, RunRequest, StopReason};
 use system::clock;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::context::MasterContext;
+use crate::limits::DNS_JOB_SECONDS_MAX;
 
 /// Time between two looks at the runs.
 const INTERVAL: Duration = Duration::from_millis(250);

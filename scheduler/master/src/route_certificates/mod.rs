@@ -11,14 +11,16 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-use base::limits::{ACME_TEXT_BYTES_MAX, CERTIFICATE_CHAIN_BYTES_MAX, INGRESS_LIST_MAX};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::Uri;
 use identity::key_file::to_pem;
+use identity::limits::CERTIFICATE_CHAIN_BYTES_MAX;
 use identity::public_tls::roots_from_pem;
 use spec::app::routing::is_host;
 use state::{AccountBinding, AcmeSettings, State};
+
+use crate::limits::{ACME_TEXT_BYTES_MAX, INGRESS_LIST_MAX};
 
 pub use service::run;
 pub(crate) use stored::add_to_table;

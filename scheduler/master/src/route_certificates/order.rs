@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::limits::ACME_TEXT_BYTES_MAX;
 use base::time::Timestamp;
 use identity::key_file::{from_pem, to_pem};
 use identity::{ClusterKey, NodeKey};
@@ -26,6 +25,7 @@ use super::https::{AuthorityClient, has_type};
 use super::renewal_info::identifier;
 use super::stored::{KEY_LABEL, commit, key_purpose, seal};
 use crate::context::MasterContext;
+use crate::limits::ACME_TEXT_BYTES_MAX;
 
 /// What the credentials of the account are encrypted for.
 const ACCOUNT_PURPOSE: &str = "acme-account";

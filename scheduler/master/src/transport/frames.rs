@@ -6,10 +6,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::limits::{FRAMES_BYTES_MAX, FRAMES_PER_ADDRESS_BYTES_MAX};
 use bytes::{Buf, BytesMut};
 use system::connection_limits::{Activity, ConnectionLimits, ConnectionSlot, Limiter, WorkGuard};
 use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::limits::{FRAMES_BYTES_MAX, FRAMES_PER_ADDRESS_BYTES_MAX};
 
 /// Bytes of the length before each frame.
 const HEAD_BYTES: usize = 4;

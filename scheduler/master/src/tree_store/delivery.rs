@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use base::ids::{AgentId, TreeKey};
-use base::limits::{FETCH_SILENCE_SECONDS_MAX, MANIFEST_BYTES_MAX};
+use base::limits::MANIFEST_BYTES_MAX;
 use bytes::Bytes;
+use spec::limits::FETCH_SILENCE_SECONDS_MAX;
 use transfer::{AgentCall, StoreCall, TransferBody, TransferError, TransferResult, TreePart};
 
 use crate::context::{MasterContext, Pipe};

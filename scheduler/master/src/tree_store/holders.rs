@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use base::ids::{AgentId, TreeKey};
-use base::limits::{FETCH_SECONDS_MAX, SMALL_BODY_BYTES_MAX};
+use spec::limits::FETCH_SECONDS_MAX;
 use tokio::time::timeout;
+use transfer::limits::SMALL_BODY_BYTES_MAX;
 use transfer::{AgentCall, StoreCall, TransferBody, TransferResult};
 
 use crate::context::MasterContext;

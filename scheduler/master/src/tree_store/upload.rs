@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ids::{AgentId, GroupId, TreeKey};
-use base::limits::{FETCH_SILENCE_SECONDS_MAX, MANIFEST_BYTES_MAX};
+use base::limits::MANIFEST_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join, try_join_all};
 use futures_util::stream;
+use spec::limits::FETCH_SILENCE_SECONDS_MAX;
 use state::StoreCommand;
 use tokio::sync::mpsc;
 use transfer::{StoreCall, TransferBody, TransferError, TransferResult};

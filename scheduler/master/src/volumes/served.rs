@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use base::backoff::Backoff;
 use base::ids::AgentId;
-use base::limits::{HELD_STALL_SECONDS, TRANSFER_STALL_SECONDS};
 use spec::task::volumes::VolumeKey;
 use state::{
     Command, Outcome, VolumeClaim, VolumeCommand, VolumeCopy, VolumeRefusal, VolumeStep, VolumeTransferKind,
@@ -16,6 +15,7 @@ use tracing::{info, warn};
 use transfer::{AgentCall, Patience, TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
 
 use crate::context::{CommandError, MasterContext, Pipe};
+use crate::limits::{HELD_STALL_SECONDS, TRANSFER_STALL_SECONDS};
 
 /// How long a step is repeated while an agent does not answer and the task runs. It outlasts a restart of the agent.
 const PATIENCE: Duration = Duration::from_secs(120);

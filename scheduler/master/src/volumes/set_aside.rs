@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::limits::TRANSFER_STALL_SECONDS;
 use diagnosis::measured::volume_copies::{SetAsideCopy, set_aside_copies};
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::ReleaseGround;
@@ -13,6 +12,7 @@ use transfer::{AgentCall, CopyAction, CopyCall, TransferBody, TransferError, Tra
 
 use super::served::{RestoreTarget, ServedTransfer};
 use crate::context::MasterContext;
+use crate::limits::TRANSFER_STALL_SECONDS;
 
 /// Shows clients those of these copies that are measured.
 pub(super) fn publish(cluster: &MasterContext, copies: &[SetAsideCopy]) {

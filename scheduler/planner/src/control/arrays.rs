@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use base::limits::ARRAY_BATCH_SECONDS_MAX;
 use base::time::Timestamp;
+use spec::limits::ARRAY_BATCH_SECONDS_MAX;
 use state::{Goal, JobCommand, Run, State, Task};
 
 use super::app_view::ClockJumps;

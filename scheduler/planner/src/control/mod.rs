@@ -52,7 +52,6 @@ pub mod work_queue;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::limits;
 use base::time::Timestamp;
 use state::{ActionKind, AppPhase, Command, Deployment, Placement, Run, State};
 
@@ -121,7 +120,7 @@ impl Default for ControlSettings {
         Self {
             launch_timeout_millis: LAUNCH_TIMEOUT_MILLIS,
             placement: PlacementPolicy::default(),
-            tasks_per_agent: limits::AGENT_TASKS_MAX,
+            tasks_per_agent: crate::limits::AGENT_TASKS_MAX,
             dns_ttl_seconds: spec::dns::TTL_SECONDS,
             agent_timeout_millis: AGENT_TIMEOUT_MILLIS,
         }

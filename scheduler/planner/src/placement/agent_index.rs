@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use base::ids::{AgentId, AppId};
-use base::limits::PATTERN_TEXT_BYTES_MAX;
 use base::time::Timestamp;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use mutants::Mutant;
+use spec::limits::PATTERN_TEXT_BYTES_MAX;
 use spec::primitives::lru::LruCache;
 use spec::primitives::resources::Resources;
 use spec::task::runtime::RuntimeKind;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use base::limits::USAGE_ACCOUNTS_MAX;
 use imbl::OrdMap;
 use spec::primitives::resources::Resources;
 use state::Account;
+use state::limits::USAGE_ACCOUNTS_MAX;
 
 use super::line::{LineClass, Served};
 

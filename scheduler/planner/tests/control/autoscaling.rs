@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use base::limits::{GROUP_VERSIONS_MAX, VERSIONS_MAX};
 use gantry_planner::autoscaling::{Autoscaler, DOWN_AFTER, LoadReading, ScaleHold};
 use serde_json::{Value, json};
 use spec::wire::ResourceUsage;
+use state::limits::{GROUP_VERSIONS_MAX, VERSIONS_MAX};
 use state::testing::fixture::{app, app_id, set_quota};
 
 use super::*;

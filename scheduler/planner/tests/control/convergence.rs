@@ -2,7 +2,6 @@
 //! within its bounds on the way.
 
 use base::ids::{AgentId, AppId};
-use base::limits;
 use gantry_planner::control::work_queue::{WorkQueue, completed_steps};
 use gantry_planner::placement::TaskDemand;
 use serde_json::{Value, json};
@@ -605,7 +604,7 @@ fn the_number_of_tasks_is_limited_by_the_maximum_per_agent() {
     let wanted = |instances: u32| app("/x", json!({"cpus": 0, "mem": 0, "instances": instances}));
     cluster.deploy(vec![wanted(2_147_483_647)]);
     cluster.run(MINUTE);
-    let (id, most) = (app_id("/x"), 2 * limits::AGENT_TASKS_MAX as usize);
+    let (id, most) = (app_id("/x"), 2 * gantry_planner::limits::AGENT_TASKS_MAX as usize);
     assert_eq!(cluster.ids(&id).len(), most);
     assert!(
         cluster.memory.queue_reports()[&id].sample[0].detail.to_string().contains("--max-tasks-per-agent")

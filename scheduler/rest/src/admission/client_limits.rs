@@ -13,21 +13,24 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use api::limits::EXEC_SESSIONS_PER_ADDRESS_MAX;
 use axum::body::{Body, HttpBody};
 use axum::http::header;
 use axum::response::Response;
-use base::limits::{
-    EVENT_STREAMS_MAX, EVENT_STREAMS_PER_ADDRESS_MAX, EXEC_SESSIONS_MAX, EXEC_SESSIONS_PER_ADDRESS_MAX,
-    LARGE_BODIES_MAX, LARGE_BODIES_PER_ADDRESS_MAX, LARGE_RESPONSES_MAX, LARGE_RESPONSES_PER_ADDRESS_MAX,
-    LOG_STREAMS_MAX, LOG_STREAMS_PER_ADDRESS_MAX, SMALL_BODY_BYTES_MAX, TRANSFERS_MAX,
-    TRANSFERS_PER_ADDRESS_MAX, UNREAD_BYTES_MAX, UNREAD_PER_ADDRESS_BYTES_MAX,
-};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use master::context::MasterContext;
+use spec::limits::LOG_STREAMS_MAX;
 use state::State;
 use system::connection_limits::{ConnectionLimits, ConnectionSlot, Limiter, UnreadBytes, WorkGuard};
+use transfer::limits::SMALL_BODY_BYTES_MAX;
 
+use crate::limits::{
+    EVENT_STREAMS_MAX, EVENT_STREAMS_PER_ADDRESS_MAX, EXEC_SESSIONS_MAX, LARGE_BODIES_MAX,
+    LARGE_BODIES_PER_ADDRESS_MAX, LARGE_RESPONSES_MAX, LARGE_RESPONSES_PER_ADDRESS_MAX,
+    LOG_STREAMS_PER_ADDRESS_MAX, TRANSFERS_MAX, TRANSFERS_PER_ADDRESS_MAX, UNREAD_BYTES_MAX,
+    UNREAD_PER_ADDRESS_BYTES_MAX,
+};
 use crate::requests::cost::Cost;
 use crate::requests::request::{ApiRequest, FORWARDED_FOR, MARATHON_VIA};
 use crate::responses::error::{ApiError, ApiResult};

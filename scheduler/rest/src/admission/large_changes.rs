@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::limits::LARGE_CHANGES_WAITING_MAX;
 use master::context::{CommandError, MasterContext};
 use master::replication::batching::COMMAND_BYTES_MAX;
 use spec::app::App;
@@ -11,6 +10,7 @@ use state::{Command, Deploy, Deployment, GroupCommand, GroupRequest, Outcome, Pu
 use tokio::time::{Instant, timeout_at};
 
 use super::fair_queue::{FairQueue, FairQueueLimits, QueueClient, WorkKind};
+use crate::limits::LARGE_CHANGES_WAITING_MAX;
 use crate::requests::request::SMALL_BYTES_MAX;
 
 /// Large changes that are in the replicated log at once. All other changes, and all reads that the leader confirms, wait for

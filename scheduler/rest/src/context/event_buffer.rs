@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use base::ids::{AppId, GroupId};
-use base::limits::{EVENTS_KEPT_BYTES_MAX, EVENTS_KEPT_MAX};
 use bytes::Bytes;
 use master::context::MasterContext;
 use spec::app::App;
@@ -22,6 +21,7 @@ use views::request::embed::FieldSet;
 
 use crate::context::counters::MetricCounters;
 use crate::json::event::{self, EventFormat, SseEvent};
+use crate::limits::{EVENTS_KEPT_BYTES_MAX, EVENTS_KEPT_MAX};
 
 /// Number of events of a log entry that are converted at once. An entry can have thousands, and a stream whose client does
 /// not read needs only the first ones.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::HeaderValue;
-use base::limits::{LARGE_DOCUMENTS_MAX, LONG_REQUESTS_WAITING_MAX, SMALL_DOCUMENTS_MAX};
 use master::context::{CommandError, MasterContext};
 use spec::validation::features::Features;
 use state::State;
@@ -26,6 +25,7 @@ use crate::context::counters::MetricCounters;
 use crate::context::event_buffer::EventBuffer;
 use crate::leader::leader_proxy::LeaderProxy;
 use crate::leader::leader_watch::LeaderWatch;
+use crate::limits::{LARGE_DOCUMENTS_MAX, LONG_REQUESTS_WAITING_MAX, SMALL_DOCUMENTS_MAX};
 use crate::requests::request::ApiRequest;
 use crate::responses::compression::Compressor;
 use crate::responses::error::{ApiError, ApiResult};

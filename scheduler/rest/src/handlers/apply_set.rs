@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
 use base::ids::GroupId;
-use base::limits::{APPLY_NAME_BYTES_MAX, APPS_PER_CHANGE_MAX, ID_BYTES_MAX};
 use bytes::Bytes;
 use serde_json::Value;
 use spec::app::group::{
@@ -14,6 +13,7 @@ use spec::app::group::{
 };
 use spec::app::pattern::PatternSet;
 use spec::app::{self, DocumentContext};
+use spec::limits::{APPS_PER_CHANGE_MAX, ID_BYTES_MAX};
 use spec::validation::violation::{Violation, Violations};
 use state::{GroupRequest, PutApp, State};
 use views::documents::warnings::WARNINGS_MAX;
@@ -22,6 +22,7 @@ use views::request::embed::FieldSet;
 
 use crate::context::ApiContext;
 use crate::handlers::changes::{self, AppChanges};
+use crate::limits::APPLY_NAME_BYTES_MAX;
 use crate::requests::request::{ApiRequest, JsonDocument};
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;

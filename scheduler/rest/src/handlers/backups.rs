@@ -6,15 +6,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use api::limits::BUCKET_CA_BYTES_MAX;
 use api::{BackupChange, BackupInfo, BackupList, BackupStatus};
 use axum::http::StatusCode;
 use base::ids::AgentId;
 use base::ids::GroupId;
-use base::limits::{BUCKET_CA_BYTES_MAX, MIRROR_PAUSE_MILLIS_MAX};
 use base::time::Timestamp;
 use master::volumes::backups::{self, RemoteRepository};
 use spec::backups::{BackupSnapshot, BackupSubject, BackupTarget, DUMP_FILE};
 use spec::job::cron::Cron;
+use spec::limits::MIRROR_PAUSE_MILLIS_MAX;
 use spec::task::volumes::VolumeKey;
 use state::{BackupCommand, BackupSettings, Backups, Command, State, VolumeClaim, short_task};
 use views::json::backups::{backup_info, backup_status, subject_info};

@@ -8,12 +8,12 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use api::limits::EXEC_MESSAGE_BYTES_MAX;
 use axum::extract::FromRequestParts;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::http::{HeaderValue, Request, header};
 use axum::response::Response;
 use base::ids::{AgentId, TaskId};
-use base::limits::EXEC_MESSAGE_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{Sink, SinkExt, Stream, StreamExt};

@@ -2,13 +2,14 @@
 
 use axum::http::StatusCode;
 use base::ids::GroupId;
-use base::limits::{INGRESS_PAGE_BYTES_MAX, ROUTE_RULES_BYTES_MAX};
 use routes::{PageKind, parse_network};
+use spec::limits::ROUTE_RULES_BYTES_MAX;
 use state::{Command, IngressPage};
 
 use crate::context::ApiContext;
 use crate::handlers::changes;
 use crate::handlers::rights::group_id;
+use crate::limits::INGRESS_PAGE_BYTES_MAX;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use api::IngressSettingsInfo;
-use base::limits::INGRESS_LIST_MAX;
 use bytes::Bytes;
 use master::context::MasterContext;
+use master::limits::INGRESS_LIST_MAX;
 use routes::parse_network;
 use spec::app::routing::is_host;
 use spec::wire::spoken::speaks;

@@ -2,9 +2,9 @@
 
 use api::{NetworkChange, NetworkCheck, NetworkStatus};
 use axum::response::Response;
-use base::limits::FRAME_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use spec::limits::FRAME_BYTES_MAX;
 use spec::wire::network::{
     DEFAULT_POOLS, DEFAULT_TUNNEL_PORT, NetworkMachine, NetworkSettings, Reachability, machine_address,
 };

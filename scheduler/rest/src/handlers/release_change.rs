@@ -5,10 +5,10 @@ use std::sync::Arc;
 use api::ReleaseDocument;
 use axum::http::StatusCode;
 use base::ids::AppId;
-use base::limits::APPS_PER_CHANGE_MAX;
 use bytes::Bytes;
 use serde_json::Value;
 use spec::app::App;
+use spec::limits::APPS_PER_CHANGE_MAX;
 use state::{PushedImage, ReleaseParts, SECRETS_LABEL, State};
 
 use crate::context::ApiContext;

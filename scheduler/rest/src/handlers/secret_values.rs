@@ -5,12 +5,12 @@ use std::sync::Arc;
 use api::{ReleasedSecret, SecretOutcome};
 use axum::http::StatusCode;
 use base::ids::GroupId;
-use base::limits::{EARLIER_SECRETS_MAX, SECRET_BYTES_MAX};
 use base::time::Timestamp;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use identity::ClusterKey;
 use routes::htpasswd;
+use spec::limits::SECRET_BYTES_MAX;
 use state::{
     AccessCommand, AccessRefusal, Command, RefusalReason, SECRETS_LABEL, SecretRecord, secret_group,
     secret_purpose,
@@ -19,6 +19,7 @@ use system::clock::now;
 
 use crate::context::ApiContext;
 use crate::handlers::changes;
+use crate::limits::EARLIER_SECRETS_MAX;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;

@@ -2,8 +2,9 @@
 
 use axum::http::StatusCode;
 use base::ids::{AgentId, GroupId, TreeId, TreeKey};
-use base::limits::{ID_BYTES_MAX, MANIFEST_BYTES_MAX};
+use base::limits::MANIFEST_BYTES_MAX;
 use master::tree_store::{self, TreeUpload};
+use spec::limits::ID_BYTES_MAX;
 use state::Command;
 use transfer::TransferError;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use api::{VariableChanges, VariableList};
 use axum::http::StatusCode;
-use base::limits::SECRET_BYTES_MAX;
 use bytes::Bytes;
+use spec::limits::SECRET_BYTES_MAX;
 use state::{AccessCommand, Command, Requester, SecretRecord, secret_purpose, variables_secret};
 
 use crate::context::ApiContext;

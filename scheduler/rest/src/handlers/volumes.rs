@@ -138,7 +138,7 @@ fn snapshot_budget(api: &ApiContext, request: &ApiRequest, claim: &VolumeClaim) 
     let Some(millis) = request.query.get("maxPauseMillis") else {
         return Ok(spec::app::MirrorPolicy::default().max_pause_millis);
     };
-    let max = base::limits::MIRROR_PAUSE_MILLIS_MAX;
+    let max = spec::limits::MIRROR_PAUSE_MILLIS_MAX;
     let millis = millis.parse().ok().filter(|millis| (1..=max).contains(millis));
     millis.ok_or_else(|| {
         ApiError::unprocessable(format!("The longest pause must be from 1 to {max} milliseconds"))

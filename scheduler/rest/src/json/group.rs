@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use base::ids::GroupId;
-use base::limits::ID_SEGMENTS_MAX;
 use base::time::Timestamp;
 use diagnosis::problems::{SilentCounts, SilentTasks};
+use spec::limits::ID_SEGMENTS_MAX;
 use state::{AppEntry, State};
 use views::json::app::app_info;
 use views::json::pod::{instance_status, pod_status, stopped_instances};

@@ -89,7 +89,7 @@ fn zookeeper_config() -> ServerConfig {
         "zk_compression_threshold": null,
         "zk_connection_timeout": null,
         "zk_max_node_size": null,
-        "zk_max_versions": base::limits::VERSIONS_MAX,
+        "zk_max_versions": state::limits::VERSIONS_MAX,
         "zk_session_timeout": null,
         "zk_timeout": null,
     }))

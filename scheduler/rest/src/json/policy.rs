@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::PolicyInfo;
 use base::ids::GroupId;
-use base::limits::POLICY_BYTES_MAX;
 use schemars::schema_for;
 use serde_json::{Map, Value, json};
 use spec::policy::{ALL, GroupLimits, Policy, port_range};
 use state::GroupPolicy;
 
+use crate::limits::POLICY_BYTES_MAX;
 use crate::responses::error::{ApiError, ApiResult};
 
 /// Describes a policy.

@@ -14,7 +14,6 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, header};
 use axum::response::Response;
-use base::limits::{FORWARDED_MAX, HTTP_HEADER_SECONDS_MAX};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
@@ -33,6 +32,7 @@ use tower::{Service, ServiceExt};
 use views::request::embed::FieldSet;
 
 use crate::leader::leader_watch::LeaderWatch;
+use crate::limits::{FORWARDED_MAX, HTTP_HEADER_SECONDS_MAX};
 use crate::requests::cost::Cost;
 use crate::requests::request::{ApiRequest, FORWARDED_FOR, LOCAL_CLIENT, MARATHON_VIA};
 use crate::responses::error::{ApiError, ApiResult, NOT_LEADING};

@@ -13,9 +13,6 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
-use base::limits::{
-    DNS_HTTP_CONNECTIONS_MAX, DNS_HTTP_CONNECTIONS_PER_ADDRESS_MAX, DNS_LOOKUPS_WAITING_PER_ADDRESS_MAX,
-};
 use bytes::Bytes;
 use dns::server::MasterNames;
 use dns::{ListedService, Zone, list_names, names};
@@ -39,6 +36,9 @@ use self::name_lists::NameLists;
 use crate::access::allowed_hosts::AllowedHosts;
 use crate::admission::client_limits::ClientLimits;
 use crate::admission::fair_queue::{FairQueue, FairQueueLimits, WorkKind};
+use crate::limits::{
+    DNS_HTTP_CONNECTIONS_MAX, DNS_HTTP_CONNECTIONS_PER_ADDRESS_MAX, DNS_LOOKUPS_WAITING_PER_ADDRESS_MAX,
+};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::ApiError;
 use crate::responses::json_stream::{self, JsonParts};
@@ -400,7 +400,7 @@ fn watch_service(api: &Arc<MesosDnsApi>, request: &ApiRequest, name: &str) -> Re
 #[cfg(test)]
 mod tests {
     use axum::body::BodyDataStream;
-    use base::limits::DNS_LEADERLESS_SECONDS_MAX;
+    use dns::limits::DNS_LEADERLESS_SECONDS_MAX;
     use dns::server::ZoneFreshness;
     use dns::{SharedZone, Upstream, ZoneSettings};
     use http_body_util::BodyExt;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
-use base::limits::{DNS_LIST_READ_SECONDS_MAX, DNS_LISTS_MAX, DNS_LISTS_PER_ADDRESS_MAX};
 use bytes::Bytes;
 use futures_util::stream;
 use serde_json::json;
@@ -17,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::admission::fair_queue::{FairQueue, QueueClient, WorkKind};
+use crate::limits::{DNS_LIST_READ_SECONDS_MAX, DNS_LISTS_MAX, DNS_LISTS_PER_ADDRESS_MAX};
 use crate::responses::error::ApiError;
 use crate::responses::json_stream::{CHUNK_BYTES, JsonParts, indented, send_deadline};
 use crate::responses::response;

@@ -7,10 +7,10 @@
 //! are allowed. Other programs send no `Origin`.
 
 use axum::http::{HeaderMap, Method, header};
-use base::limits::HTTP_PARAMETERS_MAX;
 use views::request::query_params::QueryParams;
 
 use crate::context::ApiContext;
+use crate::limits::HTTP_PARAMETERS_MAX;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::routes::HostCheck;

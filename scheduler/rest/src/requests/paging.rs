@@ -6,9 +6,9 @@ use std::fmt::Display;
 
 use axum::http::header;
 use axum::response::Response;
-use base::limits::PAGE_ITEMS_MAX;
 use form_urlencoded::Serializer;
 
+use crate::limits::PAGE_ITEMS_MAX;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;

@@ -1,6 +1,6 @@
 //! The query parameters that make a change of apps a release.
 
-use base::limits::RELEASE_TEXT_BYTES_MAX;
+use spec::limits::RELEASE_TEXT_BYTES_MAX;
 use state::{Lifetime, ReleaseNote, ReleaseRequest};
 use views::request::query_params::QueryParams;
 

@@ -5,11 +5,11 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use api::limits::BODY_BYTES_MAX;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, Method, header};
-use base::limits::{BODY_BYTES_MAX, BODY_SECONDS_MAX};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
@@ -20,6 +20,7 @@ use transfer::TransferBody;
 use views::request::principal::Principal;
 use views::request::query_params::QueryParams;
 
+use crate::limits::BODY_SECONDS_MAX;
 use crate::requests::cost::Cost;
 use crate::requests::credentials::{AuthenticationError, adopt_cookie, token_hash};
 use crate::responses::error::{ApiError, ApiResult};

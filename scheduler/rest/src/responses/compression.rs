@@ -9,12 +9,14 @@ use std::sync::Arc;
 use axum::body::{Body, BodyDataStream, HttpBody};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
-use base::limits::{COMPRESSED_RESPONSES_MAX, SMALL_BODY_BYTES_MAX};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures_util::{StreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use transfer::limits::SMALL_BODY_BYTES_MAX;
+
+use crate::limits::COMPRESSED_RESPONSES_MAX;
 
 /// Limits the responses that are compressed at once, and the threads that compress them.
 #[derive(Debug)]

@@ -8,12 +8,12 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
-use base::limits::RESPONSE_SECONDS_MAX;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::limits::RESPONSE_SECONDS_MAX;
 use crate::responses::error::ApiError;
 use crate::responses::response;
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::Request;
 use base::ids::{AppId, KeyId};
-use base::limits::DEPLOYMENT_STEPS_MAX;
 use diagnosis::waits::QueueReports;
 use http_body_util::BodyExt;
 use master::context::caller::CertifiedKey;
@@ -25,6 +24,7 @@ use super::events::Events;
 use super::memory::freed_with;
 use super::{TestMaster, TestResponse, follows, leads, others_wait, soon};
 use crate::handlers::logs;
+use crate::limits::DEPLOYMENT_STEPS_MAX;
 use crate::transport::client_proof::ClientProof;
 use crate::transport::server::ClientConnection;
 

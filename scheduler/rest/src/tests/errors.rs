@@ -405,7 +405,7 @@ async fn a_large_body_is_413_and_never_held() {
     master.call("POST", "/v2/apps", chunked).await.expect(413);
     // The largest body that is accepted.
     let mut app = json!({"id": "/a", "cmd": "true", "labels": {"x": ""}});
-    app["labels"]["x"] = "y".repeat(base::limits::BODY_BYTES_MAX - 100).into();
+    app["labels"]["x"] = "y".repeat(api::limits::BODY_BYTES_MAX - 100).into();
     master.post("/v2/apps", app).await.expect(201);
 }
 

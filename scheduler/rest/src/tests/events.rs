@@ -6,7 +6,6 @@ use std::time::Duration;
 use axum::body::{Body, BodyDataStream};
 use axum::http::{Request, Response};
 use base::ids::GroupId;
-use base::limits::EVENTS_KEPT_MAX;
 use futures_util::StreamExt;
 use serde_json::{Value, json};
 use spec::wire::TaskState;
@@ -17,6 +16,7 @@ use super::{TestMaster, follows, others_wait, soon};
 use crate::context::event_buffer::Item;
 use crate::handlers::events::PART_BYTES_MAX;
 use crate::json::event::EventFormat;
+use crate::limits::EVENTS_KEPT_MAX;
 
 pub(super) async fn open(master: &TestMaster, path: &str, accept: &str) -> Response<Body> {
     let request = Request::builder().uri(path).header("accept", accept).body(Body::empty()).unwrap();

@@ -1,7 +1,7 @@
 //! Tests of commands in tasks: the WebSocket of a client, through the leader and through another master.
 
+use api::limits::{EXEC_MESSAGE_BYTES_MAX, EXEC_SESSIONS_PER_ADDRESS_MAX};
 use axum::http::header;
-use base::limits::{EXEC_MESSAGE_BYTES_MAX, EXEC_SESSIONS_PER_ADDRESS_MAX};
 use futures_util::{SinkExt, StreamExt};
 use master::context::{StreamPart, StreamSource};
 use serde_json::json;

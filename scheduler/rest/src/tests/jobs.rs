@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::Request;
 use base::ids::RunId;
-use base::limits::{JOB_DEPENDENTS_MAX, LARGE_DOCUMENTS_MAX};
 use serde_json::{Value, json};
 use spec::wire::{AgentInfo, TaskState};
 use state::{Command, GangPlacement, InstancePlace, JobCommand, Outcome, RunPlacement};
 
 use super::apps::contains;
 use super::{TestMaster, TestResponse, info, others_wait, soon};
+use crate::limits::{JOB_DEPENDENTS_MAX, LARGE_DOCUMENTS_MAX};
 use crate::requests::request::SMALL_BYTES_MAX;
 
 const CASES: &str = include_str!("../../../../tests/conformance/metronome-cases.json");

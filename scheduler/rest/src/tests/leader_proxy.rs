@@ -9,7 +9,6 @@ use axum::body::Body;
 use axum::extract::Request as Incoming;
 use axum::http::{Request, StatusCode};
 use axum::response::Response;
-use base::limits::SMALL_BODY_BYTES_MAX;
 use futures_util::StreamExt;
 use http_body_util::BodyExt;
 use master::context::StreamPart;
@@ -20,6 +19,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
+use transfer::limits::SMALL_BODY_BYTES_MAX;
 
 use super::{TestMaster, follows, leads, others_wait, soon};
 use crate::transport::client_proof::ClientProof;

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use base::ids::{AppId, DeploymentId};
-use base::limits::{
-    APPS_PER_CHANGE_MAX, DEPLOYMENT_STEPS_MAX, HTTP_PARAMETERS_MAX, ID_SEGMENTS_MAX, REPEATED_APPS_MAX,
-};
 use planner::control::{ControlLoop, ControlSettings, NextAction};
 use serde_json::{Value, json};
 use spec::app::{App, StoredApp};
+use spec::limits::{APPS_PER_CHANGE_MAX, ID_SEGMENTS_MAX};
 use spec::validation::features::Features;
 use state::{Command, Deploy, Expect, Outcome, PutApp, State};
 use uuid::Uuid;
 
 use super::TestMaster;
+use crate::limits::{DEPLOYMENT_STEPS_MAX, HTTP_PARAMETERS_MAX, REPEATED_APPS_MAX};
 
 /// Stores apps with one change and without validation. Their deployment never completes, because there is no
 /// agent.

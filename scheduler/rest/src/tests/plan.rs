@@ -1,9 +1,9 @@
 //! Tests of `/v1/plan`: what a change would do, without doing it.
 
-use base::limits::PLAN_BYTES_MAX;
 use serde_json::{Value, json};
 use spec::wire::{AgentInfo, TaskState};
 use state::{Command, MasterInfo, SchedulingChange};
+use views::limits::PLAN_BYTES_MAX;
 
 use super::{TestMaster, keys};
 

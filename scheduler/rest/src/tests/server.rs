@@ -5,10 +5,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::Request;
-use base::limits::{
-    EVENT_STREAMS_PER_ADDRESS_MAX, HTTP_HEADER_SECONDS_MAX, HTTP_PARAMETERS_MAX, HTTP_WRITE_SECONDS_MAX,
-    LARGE_DOCUMENTS_MAX, LARGE_RESPONSES_PER_ADDRESS_MAX, SMALL_BODY_BYTES_MAX, SMALL_DOCUMENTS_MAX,
-};
 use rustix::net::sockopt;
 use serde_json::json;
 use state::Command;
@@ -18,11 +14,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
+use transfer::limits::SMALL_BODY_BYTES_MAX;
 
 use super::events::{open, stream};
 use super::{TestMaster, others_wait, soon, stopped_clock};
 use crate::admission::fair_queue::{QueueClient, WorkKind};
 use crate::context::{ApiContext, request_queue_limits};
+use crate::limits::{
+    EVENT_STREAMS_PER_ADDRESS_MAX, HTTP_HEADER_SECONDS_MAX, HTTP_PARAMETERS_MAX, HTTP_WRITE_SECONDS_MAX,
+    LARGE_DOCUMENTS_MAX, LARGE_RESPONSES_PER_ADDRESS_MAX, SMALL_DOCUMENTS_MAX,
+};
 use crate::pipeline;
 use crate::requests::request::SMALL_BYTES_MAX;
 use crate::transport::server::{self, ClientConnection};

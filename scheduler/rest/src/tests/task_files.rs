@@ -1,6 +1,6 @@
 //! Tests of transfers between clients and tasks, through the leader and through another master.
 
-use base::limits::BODY_BYTES_MAX;
+use api::limits::BODY_BYTES_MAX;
 use identity::NodeStream;
 use master::context::StreamSource;
 use serde_json::json;

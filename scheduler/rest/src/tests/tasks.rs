@@ -1,8 +1,8 @@
 //! Tests of killing and listing tasks.
 
 use base::ids::TaskId;
-use base::limits::ID_BYTES_MAX;
 use serde_json::{Value, json};
+use spec::limits::ID_BYTES_MAX;
 use spec::wire::{AgentInfo, TaskState};
 use state::{Command, Goal, Placement};
 

@@ -10,10 +10,6 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use base::limits::{
-    HTTP_CONNECTIONS_MAX, HTTP_CONNECTIONS_PER_ADDRESS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEADER_SECONDS_MAX,
-    HTTP_WRITE_SECONDS_MAX,
-};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryFutureExt};
 use hyper::body::Incoming;
@@ -30,6 +26,10 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::limits::{
+    HTTP_CONNECTIONS_MAX, HTTP_CONNECTIONS_PER_ADDRESS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEADER_SECONDS_MAX,
+    HTTP_WRITE_SECONDS_MAX,
+};
 use crate::responses::error::TRY_LATER;
 use crate::transport::client_proof::ClientProof;
 use crate::transport::request_handler::RequestHandler;

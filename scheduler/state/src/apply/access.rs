@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use base::ids::GroupId;
-use base::limits::{ACCESS_TOKENS_MAX, GROUP_POLICIES_MAX, ID_BYTES_MAX, QUOTAS_MAX, SECRETS_MAX};
+use spec::limits::ID_BYTES_MAX;
 use spec::quota::{Quota, QuotaAmounts};
 use spec::{Violation, Violations};
 
 use super::ApplyContext;
+use crate::limits::{ACCESS_TOKENS_MAX, GROUP_POLICIES_MAX, QUOTAS_MAX, SECRETS_MAX};
 use crate::model::{
     AccessCommand, AccessRefusal, AccessRole, AccessTokenRecord, AuditEntry, Event, GroupPolicy, Outcome,
     RefusalReason, SecretRecord, SharedLimit, secret_group,

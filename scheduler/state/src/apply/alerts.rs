@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use base::limits::{ALERTS_MAX, CHANNELS_MAX, SILENCES_MAX};
 use base::time::Timestamp;
 use mutants::Mutant;
 
+use crate::limits::{ALERTS_MAX, CHANNELS_MAX, SILENCES_MAX};
 use crate::model::{
     AlertChanges, AlertCommand, AlertRefusal, Alerting, Channel, INCIDENT_DELAY_SECONDS, Incident, Outcome,
     RefusalReason, Silence,

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use base::limits::CERTIFICATES_MAX;
 use base::time::Timestamp;
 
 use super::ApplyContext;
+use crate::limits::CERTIFICATES_MAX;
 use crate::model::{
     AcmeClient, AcmeSettings, CertificateCommand, CertificateFailure, CertificateFault, CertificateSource,
     CertificateStore, HostRecord, Outcome,

@@ -4,7 +4,6 @@
 //! All of this happens when a change is applied, and not before, since only then is it known what it changes.
 
 use base::ids::{AppId, DeploymentId, GroupId, TaskId};
-use base::limits::TASK_SECRETS_MAX;
 use mutants::Mutant;
 use spec::app::{App, Volume, message_without_values};
 use spec::job::{Job, JobDependency};
@@ -14,6 +13,7 @@ use spec::{Resources, Violation, Violations};
 
 use super::ApplyContext;
 use super::deploy::PreparedDeploy;
+use crate::limits::TASK_SECRETS_MAX;
 use crate::model::definition_changes::ChangeKind;
 use crate::model::group::below;
 use crate::model::group_use::{Use, use_of_app, use_of_instances};

@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use base::ids::{AppId, GroupId, canonical_path};
-use base::limits::DEPENDENCIES_FOLLOWED_MAX;
 use spec::app::App;
 
 use super::deploy::{ChangedApp, invalid};
 use super::groups::GroupEdits;
+use crate::limits::DEPENDENCIES_FOLLOWED_MAX;
 use crate::model::{AppEntry, AppPhase, Group, RefusalReason, State, groups_around};
 
 /// Number of apps that are examined to find the one for which another waits. A group may have many thousands, and as many may

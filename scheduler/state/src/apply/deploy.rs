@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::{AppId, DeploymentId, GroupId, TaskId};
-use base::limits::{DEPLOYMENTS_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
 use base::time::Timestamp;
 use spec::app::{App, VersionInfo};
 use spec::{Violation, Violations};
@@ -20,6 +19,7 @@ use super::groups::{self, GroupEdits, ResolvedDeploy};
 use super::resident::{self, ResidentChange};
 use super::volumes::AppFate;
 use super::{ApplyContext, deployments, external_volumes, route_claims, service_ports, shared};
+use crate::limits::{DEPLOYMENTS_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
 use crate::model::definition_changes::{ChangeKind, compare, running_config_version};
 use crate::model::route_owners::RoutedApp;
 use crate::model::{

@@ -1,13 +1,13 @@
 //! Sets the lifetimes of groups, and removes those whose time is over.
 
 use base::ids::{DeploymentId, GroupId, JobId};
-use base::limits::EXPIRING_GROUPS_MAX;
 use mutants::Mutant;
 
 use super::ApplyContext;
 use super::deploy::{PreparedDeploy, prepare_deploy};
 use super::groups::ResolvedDeploy;
 use super::volumes::Disposal;
+use crate::limits::EXPIRING_GROUPS_MAX;
 use crate::model::{
     AuditEntry, Deploy, GroupExpiry, GroupRefusal, JobCommand, Lifetime, Outcome, RefusalReason, Requester,
     State, VolumeClaim, groups_around, secret_group,

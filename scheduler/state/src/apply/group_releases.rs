@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use base::ids::GroupId;
-use base::limits::{ALL_RELEASES_BYTES_MAX, RELEASE_BYTES_MAX, RELEASE_TEXT_BYTES_MAX, RELEASES_MAX};
 use mutants::Mutant;
 use spec::app::StoredApp;
 use spec::job::Job;
+use spec::limits::RELEASE_TEXT_BYTES_MAX;
 use spec::task::image::pushed_name;
 
 use super::ApplyContext;
 use super::groups::resolve;
+use crate::limits::{ALL_RELEASES_BYTES_MAX, RELEASE_BYTES_MAX, RELEASES_MAX};
 use crate::model::{
     Deploy, GroupDeploy, GroupRefusal, GroupRelease, GroupRequest, ImageTag, Outcome, PushedImage,
     RefusalReason, ReleaseNote, ReleaseParts, State, definitions_of, groups_around,

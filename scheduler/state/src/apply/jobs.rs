@@ -5,13 +5,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use base::ids::JobId;
-use base::limits::DEPENDENCIES_FOLLOWED_MAX;
 use base::time::Timestamp;
 use mutants::Mutant;
 use spec::job::cron::Cron;
 use spec::job::{Job, JobDependency, Schedule};
 
 use super::ApplyContext;
+use crate::limits::DEPENDENCIES_FOLLOWED_MAX;
 use crate::model::{
     DependencyProgress, EndedRuns, Event, GroupRefusal, JobCommand, JobEntry, JobRefusal, Outcome,
     RefusalReason, RunRequest, SkippedStarts, State, StopReason,

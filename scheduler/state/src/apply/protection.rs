@@ -36,7 +36,7 @@ impl ApplyContext<'_> {
             .find(|other| other.contains(group.as_str()) || group.contains(other.as_str()))
         {
             return Err(GroupRefusal::ProtectedExpiry(expiring.clone()).into());
-        } else if protected.len() >= base::limits::GROUP_POLICIES_MAX && !protected.contains(&group) {
+        } else if protected.len() >= crate::limits::GROUP_POLICIES_MAX && !protected.contains(&group) {
             return Err(AccessRefusal::TooManyPolicies(protected.len()).into());
         } else {
             protected.insert(group);

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::ids::{AgentId, AppId, DeploymentId, InstanceId, TaskId};
-use base::limits::FAILURES_MAX;
 use base::time::Timestamp;
+use spec::limits::FAILURES_MAX;
 use spec::wire::TaskState;
 
 use super::reports::truncated;

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use base::ids::{ATTACHED_SUFFIX, AgentId, GroupId, JobId, RunId, TaskId};
-use base::limits::JOB_RUNS_MAX;
 use base::random::splitmix64;
 use base::time::Timestamp;
 use imbl::Vector;
@@ -17,6 +16,7 @@ use uuid::Uuid;
 use super::ApplyContext;
 use super::task_endings::Ending;
 use crate::feasibility::{Allocated, AppTaskCounts, Reason};
+use crate::limits::JOB_RUNS_MAX;
 use crate::model::{
     ArrayProgress, Attempt, EndedRun, Event, Gang, Goal, JobRefusal, KillReason, MissedStarts, Outcome, Run,
     RunInfo, RunOutcome, RunPlacement, RunRequest, StopReason, Task,

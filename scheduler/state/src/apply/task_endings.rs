@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::ids::{AppId, JobId, TaskId};
-use base::limits::FAILURES_MAX;
 use base::time::Timestamp;
 use mutants::Mutant;
+use spec::limits::FAILURES_MAX;
 use spec::task::fault::TaskFault;
 use spec::task::volumes::VolumeKey;
 use spec::wire::{TaskExit, TaskState};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use base::ids::AgentId;
-use base::limits::JOIN_TOKENS_MAX;
 use keys::authority::CERTIFICATE_SECONDS;
 
 use super::ApplyContext;
+use crate::limits::JOIN_TOKENS_MAX;
 use crate::model::{Outcome, RefusalReason, TrustCommand, TrustRefusal, TrustStore};
 
 impl ApplyContext<'_> {

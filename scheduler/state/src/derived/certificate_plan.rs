@@ -8,9 +8,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use base::ids::{AppId, JobId};
-use base::limits::CERTIFICATES_MAX;
 use base::time::Timestamp;
 
+use crate::limits::CERTIFICATES_MAX;
 use crate::model::route_owners::top_level_group;
 use crate::{
     AcmeClient, AcmeSettings, CertificateFailure, CertificateFault, CertificateSource, HostRecord,

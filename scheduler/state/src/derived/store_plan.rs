@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::{AgentId, GroupId, TreeId, TreeKey};
-use base::limits::UNUSED_TREE_SECONDS_MAX;
 use base::random::splitmix64;
 use base::time::Timestamp;
 use spec::app::App;
 
 use crate::feasibility::condition::AgentCondition;
 use crate::feasibility::speaks;
+use crate::limits::UNUSED_TREE_SECONDS_MAX;
 use crate::model::versions::KeptDefinition;
 use crate::model::{Agent, Presence, State, TREE_COPIES, TreeRecord};
 

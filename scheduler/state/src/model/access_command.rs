@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use base::ids::{AppId, GroupId, TaskId};
-use base::limits::ID_BYTES_MAX;
 use serde::{Deserialize, Serialize};
+use spec::limits::ID_BYTES_MAX;
 use spec::quota::Quota;
 
 use super::{

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::ids::GroupId;
-use base::limits::{USAGE_ACCOUNTS_MAX, USAGE_DAYS_MAX};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{State, Task};
+use crate::limits::{USAGE_ACCOUNTS_MAX, USAGE_DAYS_MAX};
 
 const DAY_MILLIS: u64 = 24 * 60 * 60 * 1000;
 /// Twice what one task is charged for, so that a clock that is far ahead for a while displaces no true day.

@@ -5,10 +5,11 @@
 use std::sync::Arc;
 
 use base::ids::GroupId;
-use base::limits::{CHANNELS_MAX, SILENCES_MAX};
 use base::time::Timestamp;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
+
+use crate::limits::{CHANNELS_MAX, SILENCES_MAX};
 
 /// Time for which a problem has to last, or to be gone, before the timeline shows that.
 pub const INCIDENT_DELAY_SECONDS: u64 = 30;

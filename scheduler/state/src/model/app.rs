@@ -24,7 +24,7 @@ pub struct AppEntry {
     /// Whether the app was removed. Readers do not see a removed app; the entry is dropped when its last task
     /// has ended.
     pub is_removed: bool,
-    /// Definitions by version, the current one included: the newest [`base::limits::VERSIONS_MAX`] (fewer if
+    /// Definitions by version, the current one included: the newest [`crate::limits::VERSIONS_MAX`] (fewer if
     /// they are large), the stable one, and any other that a task still runs.
     pub versions: Versions,
     /// Version of the stable definition: the latest one that was fully deployed and whose tasks did not end at once. If the app
@@ -49,7 +49,7 @@ pub struct AppEntry {
     pub served_until: Timestamp,
     /// Instances whose task has ended while they were still wanted; their next task keeps the instance id.
     pub pending_restarts: Vector<PendingRestart>,
-    /// The latest failures of tasks, the oldest first: at most [`base::limits::FAILURES_MAX`].
+    /// The latest failures of tasks, the oldest first: at most [`spec::limits::FAILURES_MAX`].
     pub failures: Arc<[Arc<TaskFailure>]>,
     /// How often the kernel has killed a process of a task because the task used up its memory, since the
     /// configuration last changed.

@@ -3,10 +3,10 @@
 
 use std::ops::Range;
 
-use base::limits::ARRAY_PARALLEL_MAX;
 use base::time::Timestamp;
 use imbl::OrdMap;
 use spec::job::{ArrayIndexes, JobArray};
+use spec::limits::ARRAY_PARALLEL_MAX;
 
 use super::stored_map::stored_map;
 

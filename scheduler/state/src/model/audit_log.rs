@@ -6,12 +6,12 @@
 use std::iter;
 use std::sync::Arc;
 
-use base::limits::{AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX};
 use base::tagged::{UnknownFields, put_record, take, whole_record};
 use base::time::Timestamp;
 use imbl::{OrdMap, Vector};
 
 use super::Requester;
+use crate::limits::{AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX};
 
 /// Longest reason that the audit log keeps, in characters.
 const REASON_CHARS_MAX: usize = 500;

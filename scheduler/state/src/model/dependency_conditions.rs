@@ -9,7 +9,7 @@ use spec::app::DependencyCondition;
 use super::{AppEntry, Deployment, State, Task};
 
 /// Number of dependencies that are examined, since each placement asks. A group may have many thousand apps.
-const EXAMINED_MAX: usize = base::limits::DEPENDENCIES_MAX;
+const EXAMINED_MAX: usize = spec::limits::DEPENDENCIES_MAX;
 
 impl State {
     /// Returns a dependency that the first task of an app's current configuration waits for. Once it has had one, it runs

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use base::ids::{Owner, TaskId};
-use base::limits::EVICTIONS_KEPT_MAX;
 use base::time::Timestamp;
 use imbl::Vector;
 use serde::{Deserialize, Serialize};
 
 use super::{Run, State, Task};
+use crate::limits::EVICTIONS_KEPT_MAX;
 
 /// Why a task is evicted. It is stored by position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

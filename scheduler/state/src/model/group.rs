@@ -13,12 +13,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use base::ids::{AppId, GroupId};
-use base::limits::{GROUP_VERSIONS_BYTES_MAX, GROUP_VERSIONS_MAX, ID_SEGMENTS_MAX};
 use base::time::Timestamp;
 use imbl::OrdMap;
 use spec::app::{App, StoredApp};
+use spec::limits::ID_SEGMENTS_MAX;
 
 use super::{AppEntry, KeptVersion, Originals, State};
+use crate::limits::{GROUP_VERSIONS_BYTES_MAX, GROUP_VERSIONS_MAX};
 
 /// A group. New fields are added as tagged fields ([`base::tagged`]).
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use base::ids::{AppId, GroupId};
-use base::limits::INGRESS_PAGES_MAX;
 use ipnet::IpNet;
 use routes::PageKind;
 use serde::{Deserialize, Serialize};
 use spec::{Violation, Violations};
 
 use super::{Outcome, RefusalReason, State};
+use crate::limits::INGRESS_PAGES_MAX;
 
 /// A page that the ingresses show for an app, or for all apps of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

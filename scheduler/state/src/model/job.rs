@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::ids::{AgentId, GroupId, InstanceId, RunId, TaskId};
-use base::limits::{ARRAY_ATTEMPTS_KEPT_MAX, ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX, RUNS_KEPT_MAX};
 use base::time::Timestamp;
 use imbl::Vector;
 use mutants::Mutant;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
 use spec::job::{Job, RestartSpec};
+use spec::limits::{ARRAY_ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX};
 use spec::task::image::ImagePin;
 use spec::wire::TaskState;
 use uuid::Uuid;
@@ -22,6 +22,7 @@ use uuid::Uuid;
 use super::instance_ids::{instances_between, nth_instance};
 use super::stored_map::stored_map;
 use super::{ArrayProgress, Eviction, Gang, MissedStarts, Submitter};
+use crate::limits::{ATTEMPTS_KEPT_MAX, RUNS_KEPT_MAX};
 
 /// Maximum number of tasks that may be dropped before they are started, for each instance of a run. Agents try for some time
 /// before they drop a task, and the next task starts on another agent if it can.

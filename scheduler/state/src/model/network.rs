@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use base::ids::{AgentId, AppId, Owner, TaskId};
-use base::limits::NETWORK_ADDRESSES_MAX;
 use imbl::OrdMap;
 use mutants::Mutant;
 use serde::{Deserialize, Serialize};
@@ -13,6 +12,7 @@ use spec::app::cluster_network::top_level_group;
 use spec::wire::network::{Ipv4Net, NetworkSettings, TunnelKey};
 
 use super::{Condition, Goal, State};
+use crate::limits::NETWORK_ADDRESSES_MAX;
 
 /// The cluster network while it is enabled.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

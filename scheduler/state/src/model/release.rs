@@ -12,10 +12,10 @@
 use std::sync::Arc;
 
 use base::ids::{AppId, DeploymentId};
-use base::limits::FAILURES_MAX;
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::{App, DeclaredPort, HostPort, UpgradeStrategy};
+use spec::limits::FAILURES_MAX;
 
 use super::{
     ActionKind, AppEntry, Deployment, State, Task, TaskFailure, TaskSummary, healthy_tasks_left_by_strategy,

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use base::ids::GroupId;
-use base::limits::RELEASES_MAX;
 use base::time::Timestamp;
 use mutants::Mutant;
 use serde::{Deserialize, Serialize};
@@ -13,6 +12,7 @@ use spec::app::App;
 use spec::job::Job;
 
 use super::{ImageTag, PushedImage, SecretRecord, State};
+use crate::limits::RELEASES_MAX;
 
 /// When the secrets of an app last changed, so that a new value replaces its tasks. A hash would let all who see the app guess the
 /// value. Tasks of an app with this label get the values that their configuration was released with.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use base::ids::{AgentId, GroupId, InstanceId, JobId, RunId, TaskId, TreeId, TreeKey};
-use base::limits::{RESULT_BYTES_MAX, RESULT_TREES_MAX};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{RefusalReason, RunOutcome, State, StoreRefusal, TreeRecord};
+use crate::limits::{RESULT_BYTES_MAX, RESULT_TREES_MAX};
 
 /// What a tree has of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]

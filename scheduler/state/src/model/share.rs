@@ -3,7 +3,8 @@
 use std::fmt;
 
 use base::ids::GroupId;
-use base::limits::{DEPLOYMENTS_MAX, PUSHED_IMAGES_MAX, SECRETS_MAX, TREES_MAX};
+
+use crate::limits::{DEPLOYMENTS_MAX, PUSHED_IMAGES_MAX, SECRETS_MAX, TREES_MAX};
 
 /// What the whole cluster may have a limited number of, and clients of every group may add.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

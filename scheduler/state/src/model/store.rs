@@ -196,7 +196,7 @@ pub enum StoreRefusal {
     #[error(
         "The group {} has no room for more results and checkpoints: they take {} of {} MiB, and {} of {} trees. Free some with \
          `clusterctl collect RUN --delete`, or have an administrator raise --max-results in its policy",
-        .0.group, .0.bytes >> 20, .0.max_bytes >> 20, .0.trees, base::limits::RESULT_TREES_MAX
+        .0.group, .0.bytes >> 20, .0.max_bytes >> 20, .0.trees, crate::limits::RESULT_TREES_MAX
     )]
     OverBudget(SavedSpace),
     #[error("The masters have given up the task")]

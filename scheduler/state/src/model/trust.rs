@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use base::ids::{AgentId, KeyId, MasterId};
-use base::limits::{AGENTS_PER_KEY_BYTES_MAX, AGENTS_PER_KEY_MAX};
 use base::time::Timestamp;
 use keys::{AuthorityRecord, JoinToken, NodeRole};
 use serde::{Deserialize, Serialize};
 use spec::wire::AgentInfo;
 
 use super::State;
+use crate::limits::{AGENTS_PER_KEY_BYTES_MAX, AGENTS_PER_KEY_MAX};
 
 /// The CA of the cluster, and what the masters know of tokens and keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

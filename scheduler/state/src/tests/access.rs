@@ -1,12 +1,12 @@
 //! Tests of access tokens, policies, secrets and the audit log.
 
 use base::ids::GroupId;
-use base::limits::{ACCESS_TOKENS_MAX, AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX, SECRETS_MAX};
 use keys::{AccessToken, TokenHash};
 use spec::app::group::GroupDefinition;
 use spec::policy::{GroupLimits, Policy};
 
 use super::*;
+use crate::limits::{ACCESS_TOKENS_MAX, AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX, SECRETS_MAX};
 use crate::testing::fixture::job;
 use crate::testing::runs::job_id;
 

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::limits::DEPENDENCIES_FOLLOWED_MAX;
 use proptest::prelude::*;
 
 use super::*;
+use crate::limits::DEPENDENCIES_FOLLOWED_MAX;
 use crate::testing::master_fixture;
 
 const APPS: [&str; 7] = ["/a", "/b", "/c", "/g/a", "/g/b", "/g/h/a", "/gx"];

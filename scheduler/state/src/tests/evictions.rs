@@ -1,13 +1,13 @@
 //! Tests of priorities, of evictions, and of best-effort runs.
 
 use base::ids::{GroupId, Owner, RunId};
-use base::limits::EVICTIONS_KEPT_MAX;
 use spec::policy::Policy;
 use spec::quota::Quota;
 use spec::task::fault::TaskFault;
 
 use super::pods::register_agent;
 use super::*;
+use crate::limits::EVICTIONS_KEPT_MAX;
 use crate::testing::fixture::{job, pod};
 use crate::testing::master_fixture;
 

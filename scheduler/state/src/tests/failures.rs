@@ -1,6 +1,6 @@
 //! Tests of the failures that the state keeps of each app.
 
-use base::limits::FAILURES_MAX;
+use spec::limits::FAILURES_MAX;
 use spec::task::fault::TaskFault;
 use spec::wire::TaskExit;
 

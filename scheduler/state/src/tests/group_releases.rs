@@ -1,11 +1,11 @@
 //! The releases of groups, groups that expire, and patterns of groups.
 
 use base::ids::{GroupId, TreeId, TreeKey};
-use base::limits::{GROUP_VERSIONS_MAX, RELEASES_MAX};
 use spec::app::TaskFiles;
 use spec::policy::GroupLimits;
 
 use super::*;
+use crate::limits::{GROUP_VERSIONS_MAX, RELEASES_MAX};
 
 fn group(path: &str) -> GroupId {
     GroupId::parse_pattern(path).unwrap()

@@ -1,7 +1,6 @@
 //! Tests of jobs: their runs, attempts, schedules and dependencies.
 
 use base::ids::RunId;
-use base::limits::DEPENDENCIES_FOLLOWED_MAX;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use spec::job::{Job, Schedule};
@@ -10,6 +9,7 @@ use spec::wire::TaskExit;
 use super::histories::{apply_history, check_replicas};
 use super::*;
 use crate::feasibility::Reason;
+use crate::limits::DEPENDENCIES_FOLLOWED_MAX;
 use crate::testing::fixture::job;
 use crate::testing::histories::{HistoryStep, history_steps};
 

@@ -50,7 +50,6 @@ mod whole_releases;
 use std::sync::Arc;
 
 use base::ids::{AgentId, AppId, DeploymentId, MasterId, TaskId};
-use base::limits::{DEPLOYMENTS_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
 use base::time::Timestamp;
 use serde_json::{Value, json};
 use spec::app::{App, StoredApp};
@@ -59,5 +58,6 @@ use spec::wire::{AgentInfo, TaskReport, TaskState};
 use uuid::Uuid;
 
 use super::*;
+use crate::limits::{DEPLOYMENTS_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
 use crate::testing::cluster::*;
 use crate::testing::runs::*;

@@ -1,11 +1,11 @@
 //! Who holds uploaded trees, who may use them, and when they are forgotten.
 
 use base::ids::{GroupId, TreeId, TreeKey};
-use base::limits::UNUSED_TREE_SECONDS_MAX;
 use spec::app::TaskFiles;
 
 use super::*;
 use crate::agent_condition::NO_CONDITIONS;
+use crate::limits::UNUSED_TREE_SECONDS_MAX;
 
 const GRACE_MILLIS: u64 = UNUSED_TREE_SECONDS_MAX * 1000;
 

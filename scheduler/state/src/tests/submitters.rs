@@ -1,10 +1,10 @@
 //! Tests of who a run belongs to, and of the bounds of accounting. The simulator checks the sums.
 
 use base::ids::GroupId;
-use base::limits::USAGE_ACCOUNTS_MAX;
 use serde_json::json;
 use spec::wire::TaskState;
 
+use crate::limits::USAGE_ACCOUNTS_MAX;
 use crate::testing::cluster::{TestState, app};
 use crate::testing::fixture::job;
 use crate::testing::master_fixture;

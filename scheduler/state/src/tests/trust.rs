@@ -113,12 +113,12 @@ fn a_token_for_one_node_is_used_by_one_key() {
 #[test]
 fn the_number_of_tokens_is_limited() {
     let mut test = TestState::new(0);
-    for _ in 0..base::limits::JOIN_TOKENS_MAX {
+    for _ in 0..crate::limits::JOIN_TOKENS_MAX {
         test.add_token(NodeRole::Agent, false);
     }
     let token = test.state.trust.tokens.values().next().unwrap().clone();
     let add = Command::Trust(TrustCommand::AddToken { id: "one-more".to_owned(), token });
-    assert_eq!(test.run(add.clone()), refused(TrustRefusal::TooManyTokens(base::limits::JOIN_TOKENS_MAX)));
+    assert_eq!(test.run(add.clone()), refused(TrustRefusal::TooManyTokens(crate::limits::JOIN_TOKENS_MAX)));
     test.advance(10_000);
     assert_eq!(test.run(add), Outcome::Done);
 }

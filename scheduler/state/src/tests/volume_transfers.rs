@@ -1,9 +1,9 @@
 //! Tests of backups, restores and moves of volumes: whatever happens, one complete copy has the only task.
 
-use base::limits::PREVIOUS_VOLUME_COPIES_MAX;
 use spec::task::volumes::VolumeKey;
 
 use super::*;
+use crate::limits::PREVIOUS_VOLUME_COPIES_MAX;
 
 /// Three agents, and an app whose task runs on the first one.
 struct Database {

@@ -35,7 +35,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let shown = list_page(&all.machines, "/ui/machines", context.query);
     let may_see = context.principal.refusal("GET", "/v1/forecast").is_none() && all.machines.len() > 1;
     let is_small = |it: &MachineInfo| {
-        it.agent.as_ref().is_none_or(|it| it.task_count <= base::limits::FORECAST_TASKS_MAX)
+        it.agent.as_ref().is_none_or(|it| it.task_count <= diagnosis::limits::FORECAST_TASKS_MAX)
     };
     let chosen =
         shown.items.iter().filter(|it| may_see && it.state != "down" && is_small(it)).take(FORECASTS_SHOWN);

@@ -2,9 +2,9 @@
 
 use api::{GroupHours, SubmitterHours, USAGE_DAYS_DEFAULT, UsageReport};
 use base::ids::GroupId;
-use base::limits::USAGE_DAYS_MAX;
 use base::time::Timestamp;
 use state::State;
+use state::limits::USAGE_DAYS_MAX;
 
 use crate::request::query_params::QueryParams;
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use api::{AppPlan, ChangePlan, DryRun, GroupPlan, PlannedEviction, RemovedApp};
 use base::ids::{AppId, GroupId, Owner};
-use base::limits::PLAN_BYTES_MAX;
 use diagnosis::waits::{conflict_with_master, end_first_advice, old_tasks_advice, unfit_agents};
 use planner::placement::{
     AgentIndex, PlacementFailure, PlanOptions, TaskDemand, place, placement_failure_reason,
@@ -23,6 +22,7 @@ use state::{
 use super::deployment::steps;
 use super::texts;
 use crate::documents::field_change::field_changes;
+use crate::limits::PLAN_BYTES_MAX;
 use crate::request::embed::FieldSet;
 
 /// Number of replaced tasks that are named of an app.

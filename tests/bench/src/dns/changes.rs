@@ -192,7 +192,7 @@ struct EventRecorder {
 
 impl EventRecorder {
     /// Starts to record, and lists the tasks that run. All tasks must have been started before: masters close a stream that is
-    /// [`EVENTS_KEPT_MAX`](base::limits::EVENTS_KEPT_MAX) events behind, and the start of all tasks causes more events within a
+    /// `EVENTS_KEPT_MAX` events behind, and the start of all tasks causes more events within a
     /// second.
     fn start(cluster: &DnsCluster) -> anyhow::Result<Self> {
         let types = ["--type", "event_stream_attached", "--type", "status_update_event"];

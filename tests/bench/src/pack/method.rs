@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use base::limits;
 use planner::placement::{self, AgentIndex, PlacementPolicy, PlanOptions, TaskDemand};
 use spec::app::App;
 use spec::wire::AgentInfo;
@@ -61,7 +60,7 @@ fn unplaced_by_gantry(
 ) -> Vec<usize> {
     let cluster = BenchCluster::with(agents.iter().cloned());
     let demands: Vec<_> = apps.iter().map(|app| TaskDemand { app: app.clone(), count: 1 }).collect();
-    let tasks_per_agent = limits::AGENT_TASKS_MAX;
+    let tasks_per_agent = planner::limits::AGENT_TASKS_MAX;
     let (conditions, now) = (&NO_CONDITIONS, cluster.now());
     let options =
         PlanOptions { policy, tasks_per_agent, conditions, failed: &[], pre_pulled: &[], now, seed };

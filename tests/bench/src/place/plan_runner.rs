@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use base::limits;
 use planner::placement::{self, AgentIndex, PlacementPlan, PlanOptions, TaskDemand};
 use state::agent_condition::NO_CONDITIONS;
 
@@ -84,7 +83,7 @@ impl PlanRunner {
     fn plan_options(&self) -> PlanOptions<'static> {
         PlanOptions {
             policy: self.policy,
-            tasks_per_agent: limits::AGENT_TASKS_MAX,
+            tasks_per_agent: planner::limits::AGENT_TASKS_MAX,
             conditions: &NO_CONDITIONS,
             failed: &[],
             pre_pulled: &[],

@@ -3,13 +3,13 @@
 
 mod api;
 mod fields;
+mod limits;
 mod metrics;
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, ensure};
-use base::limits;
 use harness::cargo::{self, Profile, root, scratch_dir};
 use harness::{DevCluster, DevOptions, RestClient, http};
 use serde_json::{Value, json};
@@ -52,13 +52,12 @@ pub fn pages(programs: &Path, scratch: &Path) -> anyhow::Result<Vec<(&'static st
     })?;
     let verbs = Command::new(programs.join("clusterctl")).arg("reference").output()?;
     ensure!(verbs.status.success(), "{}", String::from_utf8_lossy(&verbs.stderr));
-    let limits = std::fs::read_to_string(root().join("docs/limits.md"))?;
     Ok(vec![
         ("api.md", with_notice(&api::page(&description))),
         ("commands.md", with_notice(&String::from_utf8(verbs.stdout)?)),
         ("fields.md", with_notice(&fields::page(&description))),
         ("metrics.md", with_notice(&metrics::page(&metrics))),
-        ("limits.md", with_current_limits(&limits)),
+        ("limits.md", limits::page()?),
     ])
 }
 
@@ -67,33 +66,7 @@ fn with_notice(page: &str) -> String {
     page.replacen("\n\n", &format!("\n\n{NOTICE}"), 1)
 }
 
-/// Sets the numbers in the tables `| what <!-- CONSTANT --> | limit | beyond it |` to those of the constants.
-fn with_current_limits(page: &str) -> String {
-    let current = |line: &str| {
-        let mut cells: Vec<&str> = line.split(" | ").collect();
-        let name = cells[0].split_once("<!-- ").and_then(|(_, rest)| rest.strip_suffix(" -->"));
-        let value = name.and_then(limits::shown_value);
-        if let (Some(value), Some(cell)) = (&value, cells.get_mut(1)) {
-            *cell = value;
-        }
-        format!("{}\n", cells.join(" | "))
-    };
-    page.lines().map(current).collect()
-}
-
 /// Returns a text as a cell of a table.
 fn cell(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn limits_are_those_of_the_constants() {
-        let page = "# Limits\n\n| what | limit | beyond it |\n|---|---|---|\n\
-                    | masters <!-- MASTERS_MAX --> | 3 | refused |\n| service ports | 10,001 | shows 0 |\n";
-        assert_eq!(with_current_limits(page), page.replace("| 3 |", "| 16 |"));
-    }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use base::ids::{AppId, GroupId};
-use base::limits::GROUP_VERSIONS_MAX;
 use base::time::Timestamp;
+use state::limits::GROUP_VERSIONS_MAX;
 use state::{GroupDeploy, GroupRequest};
 
 use super::{Checks, ExpectedApp};

@@ -9,10 +9,10 @@ use api::{
     TaskInfo, TaskPhase,
 };
 use base::ids::{RunId, TaskId};
-use base::limits::{ARRAY_ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX};
 use client::{MasterClient, StatusCode, app_path};
 use futures_util::{StreamExt, stream};
 use spec::job::{ArrayIndexes, index_name};
+use spec::limits::{ARRAY_ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX};
 
 use crate::args::LogFile;
 use crate::shared::containers::state_of;

@@ -10,10 +10,10 @@ use api::{
     VolumesStatus, WaitInfo, WaitKind,
 };
 use base::ids::TaskId;
-use base::limits::FAILURES_MAX;
 use base::time::Timestamp;
 use client::MasterClient;
 use serde_json::Value;
+use spec::limits::FAILURES_MAX;
 
 use super::deployments::wait_line;
 use super::{list_group, one_line, version_path};

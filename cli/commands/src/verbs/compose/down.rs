@@ -6,7 +6,6 @@ use std::io::{BufRead, Read};
 
 use anyhow::{Context, ensure};
 use api::DeploymentResult;
-use base::limits::TEXT_FILE_BYTES_MAX;
 use client::{MasterClient, Method, app_path};
 use compose::Options;
 use serde_json::Value;
@@ -17,6 +16,7 @@ use super::deployed::{DeployedProject, REMOVAL};
 use super::progress::{self, ServiceLines};
 use super::services::{self, DockerState, Service, containers, state_of};
 use crate::args::{DownArgs, Output, RmArgs};
+use crate::limits::TEXT_FILE_BYTES_MAX;
 use crate::output::table::{print_done, print_json};
 use crate::output::terminal;
 use crate::shared::backups::await_queued;

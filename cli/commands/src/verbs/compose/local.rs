@@ -165,7 +165,7 @@ pub fn owner_of_files(app: &AppDefinition, project: &Path) -> Option<String> {
     let user = fs::metadata(project).ok()?.uid();
     let mut open =
         Vec::from_iter(app.files.iter().rev().filter_map(|files| files.source.as_ref()?.canonicalize().ok()));
-    let mut left = base::limits::TREE_ENTRIES_MAX;
+    let mut left = blobs::limits::TREE_ENTRIES_MAX;
     while let Some(path) = open.pop().filter(|_| left > 0 && !cfg!(target_os = "macos")) {
         left -= 1;
         let Ok(found) = fs::symlink_metadata(&path) else { continue };

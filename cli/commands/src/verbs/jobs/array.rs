@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use api::limits::BODY_BYTES_MAX;
 use api::{ArrayInfo, RunDetails, RunTaskInfo, TaskPhase};
 use base::ids::RunId;
-use base::limits::BODY_BYTES_MAX;
 use client::{MasterClient, StatusCode};
 use futures_util::{StreamExt, stream};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use api::limits::EXEC_MESSAGE_BYTES_MAX;
 use api::{CallerInfo, CallerRole, TaskList};
-use base::limits::EXEC_MESSAGE_BYTES_MAX;
 use client::{MasterClient, RestSocket, app_path};
 use futures_util::future::try_join_all;
 use futures_util::{SinkExt, StreamExt};

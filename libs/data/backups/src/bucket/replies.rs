@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use base::limits::BUCKET_RETRY_SECONDS;
 use bytes::Bytes;
 use hyper::header::CONTENT_RANGE;
 use hyper::{Response, StatusCode};
+
+use crate::limits::BUCKET_RETRY_SECONDS;
 
 const AMAZON: [&str; 2] = [".amazonaws.com", ".amazonaws.com.cn"];
 /// Other providers whose servers are named `s3.REGION`. In a private domain, that label could mean anything.
@@ -160,6 +161,6 @@ mod tests {
         assert!([408, 429, 500, 502, 503, 522].iter().all(|status| is_transient(&reply(*status, ""))));
         assert!(![200, 301, 400, 403, 404, 501, 507].iter().any(|status| is_transient(&reply(*status, ""))));
         assert!(is_transient(&reply(400, "<Code>RequestTimeout</Code>")));
-        assert!(retry_time(Contact::Busy, false).as_secs() * 2 < base::limits::BACKUP_STALL_SECONDS);
+        assert!(retry_time(Contact::Busy, false).as_secs() * 2 < spec::limits::BACKUP_STALL_SECONDS);
     }
 }

@@ -1,12 +1,12 @@
 //! What a valid document says without the effect that its author probably expects. Marathon accepts it silently.
 
-use base::limits::{HEALTH_CHECKS_MAX, VOLUMES_MAX};
 use serde_json::Value;
 
 use super::context::AppRoles;
 use super::model::{App, ContainerType, DockerParameter, HostPort, NetworkMode};
 use super::raw::RawApp;
 use super::{normalize, read, update};
+use crate::limits::{HEALTH_CHECKS_MAX, VOLUMES_MAX};
 use crate::validation::features::Features;
 use crate::validation::violation::Violation;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::limits::{AGENT_DEVICES_MAX, DEVICE_KIND_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::app::App;
+use crate::limits::{AGENT_DEVICES_MAX, DEVICE_KIND_BYTES_MAX};
 
 /// The kind of the devices that documents ask for with `gpus`.
 pub const GPU: &str = "gpu";

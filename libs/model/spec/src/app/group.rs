@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use base::ids::GroupId;
-use base::limits::{APPS_PER_CHANGE_MAX, DEPENDENCIES_MAX, ID_BYTES_MAX};
 use base::time::Timestamp;
 use serde_json::Value;
 
@@ -16,6 +15,7 @@ use super::model::App;
 use super::pattern::PatternSet;
 use super::read::group::{RawGroup, group, unknown_fields_of_group};
 use super::{invalid, validate};
+use crate::limits::{APPS_PER_CHANGE_MAX, DEPENDENCIES_MAX, ID_BYTES_MAX};
 use crate::validation::features::Features;
 use crate::validation::violation::{OTHER_ERRORS_MESSAGE, Violation, Violations};
 

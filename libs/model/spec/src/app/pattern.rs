@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use base::limits::{CHANGE_PATTERNS_BYTES_MAX, PATTERN_TEXT_BYTES_MAX};
 use regex::{Error, Regex, RegexBuilder};
 use regex_syntax::hir::{Class, Hir, HirKind};
 
 use super::model::{App, Operator};
+use crate::limits::{CHANGE_PATTERNS_BYTES_MAX, PATTERN_TEXT_BYTES_MAX};
 use crate::primitives::lru::LruCache;
 
 /// Largest compiled size of a pattern; a larger one is refused. `apply` depends on it, so masters of

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use base::limits::{CONTAINERS_MAX, ROLES_MAX, VOLUMES_MAX};
 use serde_json::{Map, Value};
 
 use crate::app::pod::is_pod_document;
 use crate::explain::error_words::in_words;
+use crate::limits::{CONTAINERS_MAX, ROLES_MAX, VOLUMES_MAX};
 use crate::validation::other_names::OTHER_APP_NAMES;
 use crate::validation::violation::{OTHER_ERRORS_MESSAGE, Violation};
 

@@ -7,13 +7,13 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use base::ids::RunId;
-use base::limits::{
-    ARRAY_BATCH_MAX, ARRAY_INDEXES_MAX, ARRAY_LINE_BYTES_MAX, ARRAY_PARALLEL_MAX, ARRAY_RANGES_MAX,
-};
 use serde::{Deserialize, Serialize};
 
 use super::model::Job;
 use crate::app::{App, EnvValue};
+use crate::limits::{
+    ARRAY_BATCH_MAX, ARRAY_INDEXES_MAX, ARRAY_LINE_BYTES_MAX, ARRAY_PARALLEL_MAX, ARRAY_RANGES_MAX,
+};
 use crate::validation::violation::Violation;
 
 /// The field `array` of a job.

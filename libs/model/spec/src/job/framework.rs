@@ -2,11 +2,11 @@
 
 use std::str::FromStr;
 
-use base::limits::ROLES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::model::Job;
 use crate::app::{App, NetworkMode, PortDefinition, Protocol};
+use crate::limits::ROLES_MAX;
 use crate::validation::violation::Violation;
 
 /// The label of the port that each instance of a job with a framework gets after those of its role, which have no labels.

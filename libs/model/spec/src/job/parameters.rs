@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use base::limits::RUN_PARAMETERS_BYTES_MAX;
 use serde_json::json;
 
 use super::model::Job;
 use super::schema::{self, Schema, SchemaField};
 use crate::app::EnvValue;
+use crate::limits::RUN_PARAMETERS_BYTES_MAX;
 use crate::validation::violation::{Violation, Violations};
 
 const PARAMETERS: Schema = Schema::Object(&[SchemaField::Required("env", Schema::Map(&Schema::EnvValue))]);

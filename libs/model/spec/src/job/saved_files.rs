@@ -2,10 +2,9 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use base::limits::{RESULT_PATHS_MAX, RESULT_SECONDS_MAX};
-
 use super::model::Job;
 use crate::app::{ResultsSpec, TaskFiles};
+use crate::limits::{RESULT_PATHS_MAX, RESULT_SECONDS_MAX};
 use crate::validation::violation::Violation;
 
 /// Every record in the store repeats the paths.

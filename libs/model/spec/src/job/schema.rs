@@ -407,7 +407,7 @@ fn check(schema: &Schema, value: &Value, path: &str, found: &mut Vec<Violation>)
             bounds(number, 0.0, f64::from(u16::MAX), path, found);
         }
         (Schema::Priority, Value::Number(number)) if number.is_i64() || number.is_u64() => {
-            let max = f64::from(base::limits::PRIORITY_MAX);
+            let max = f64::from(crate::limits::PRIORITY_MAX);
             bounds(number, -max, max, path, found);
         }
         (Schema::Number(min), Value::Number(number)) => bounds(number, *min, f64::MAX, path, found),

@@ -5,11 +5,6 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use base::ids::RUN_NAME_BYTES_MAX;
-use base::limits::{
-    CONSTRAINTS_MAX, CONTAINERS_MAX, DEPENDENCIES_MAX, DEVICE_KINDS_MAX, ID_BYTES_MAX, ID_SEGMENTS_MAX,
-    JOB_INSTANCES_MAX, JOB_PORTS_MAX, JOB_ROLES_BYTES_MAX, NOTICE_SECONDS_MAX, PATTERNS_BYTES_MAX, PORTS_MAX,
-    ROLES_MAX, STOP_AFTER_SECONDS_MAX, VOLUMES_MAX,
-};
 use serde_json::Value;
 
 use super::cron::{Cron, time_zone};
@@ -21,6 +16,11 @@ use crate::app::pattern::compile_new;
 use crate::app::{
     EnvValue, NetworkMode, PodVolume, Protocol, TaskFiles, UnreachableStrategy, Volume, check_docker_label,
     job_container_violations, persistent_volume_violations, role_check_violations,
+};
+use crate::limits::{
+    CONSTRAINTS_MAX, CONTAINERS_MAX, DEPENDENCIES_MAX, DEVICE_KINDS_MAX, ID_BYTES_MAX, ID_SEGMENTS_MAX,
+    JOB_INSTANCES_MAX, JOB_PORTS_MAX, JOB_ROLES_BYTES_MAX, NOTICE_SECONDS_MAX, PATTERNS_BYTES_MAX, PORTS_MAX,
+    ROLES_MAX, STOP_AFTER_SECONDS_MAX, VOLUMES_MAX,
 };
 use crate::task::template::MAIN_CONTAINER;
 use crate::validation::violation::{Violation, all_distinct};

@@ -8,12 +8,12 @@ use std::ops::RangeInclusive;
 use std::path::{Component, Path};
 
 use base::ids::{AppId, GroupId};
-use base::limits::{
-    DOCKER_LOG_BUFFER_BYTES_MAX, DOCKER_LOG_BYTES_MAX, DOCKER_LOG_FILES_MAX, DOCKER_STOP_SECONDS_MAX,
-};
 
 use crate::app::{
     App, Container, ContainerType, DockerParameter, IpcMode, LinuxInfo, NetworkMode, Volume, docker_size,
+};
+use crate::limits::{
+    DOCKER_LOG_BUFFER_BYTES_MAX, DOCKER_LOG_BYTES_MAX, DOCKER_LOG_FILES_MAX, DOCKER_STOP_SECONDS_MAX,
 };
 use crate::primitives::resources::Resources;
 use crate::validation::grant::Grant;

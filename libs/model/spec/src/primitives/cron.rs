@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use base::limits::CRON_BYTES_MAX;
 use base::time::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::{Offset, TimeZone, TimeZoneDatabase};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::limits::CRON_BYTES_MAX;
 
 /// Zones that Java does not know by these names, and Metronome so refuses.
 const UNKNOWN_TO_JAVA: [&str; 5] = ["EST", "HST", "MST", "ROC", "Factory"];

@@ -1,9 +1,9 @@
 //! Tests of the reader, from bytes to JSON.
 
-use base::limits::JSON_DEPTH_MAX;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::limits::JSON_DEPTH_MAX;
 use crate::validation::features::Features;
 
 const APP_JSON: &str = r#"// The shop.

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::slice;
 use std::sync::Arc;
 
-use base::limits::JSON_DEPTH_MAX;
-
 use super::SourceError;
+use crate::limits::JSON_DEPTH_MAX;
 use crate::validation::violation::shortened;
 
 /// Bytes that a value counts for besides its text.

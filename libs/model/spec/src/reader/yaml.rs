@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::limits::ALIAS_BYTES_MAX;
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 
 use super::SourceError;
 use super::tree::{Scalar, SourceEntry, SourceNode, SourceValue, check_depth};
+use crate::limits::ALIAS_BYTES_MAX;
 use crate::validation::violation::shortened;
 
 /// A list or a map whose end has not been read yet. The children of a map are keys and values in turn.

@@ -117,7 +117,7 @@ pub fn pushed_name(name: &str) -> String {
 
 /// Whether an image can be pushed under this name. A digest only has a meaning in a registry.
 pub fn is_pushable(name: &str) -> bool {
-    name.len() <= base::limits::PUSHED_NAME_BYTES_MAX
+    name.len() <= crate::limits::PUSHED_NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:".contains(&byte))
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use base::ids::KeyId;
-use base::limits::{AGENT_ATTRIBUTE_BYTES_MAX, AGENT_ATTRIBUTES_BYTES_MAX, AGENT_ATTRIBUTES_MAX};
 use base::tagged_fields;
 use serde::{Deserialize, Serialize};
 
 use crate::app::devices::Device;
+use crate::limits::{AGENT_ATTRIBUTE_BYTES_MAX, AGENT_ATTRIBUTES_BYTES_MAX, AGENT_ATTRIBUTES_MAX};
 use crate::primitives::resources::Resources;
 use crate::task::runtime::Runtimes;
 

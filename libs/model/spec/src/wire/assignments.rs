@@ -119,7 +119,7 @@ impl RunTask {
 pub struct GangPeers {
     /// The machine of the first instance, and a port for it to listen at; `None` if that instance has no task.
     pub main: Option<SocketAddr>,
-    /// The machine of each instance that has a task, by rank. Empty beyond [`GANG_HOSTS_MAX`](base::limits::GANG_HOSTS_MAX).
+    /// The machine of each instance that has a task, by rank. Empty beyond [`GANG_HOSTS_MAX`](crate::limits::GANG_HOSTS_MAX).
     pub hosts: Vec<Option<IpAddr>>,
     /// The number of instances of each role.
     pub role_sizes: Vec<u32>,

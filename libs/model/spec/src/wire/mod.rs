@@ -58,10 +58,11 @@ use uuid::Uuid;
 use crate::app::JsonApp;
 use crate::task::volumes::VolumeKey;
 
+pub use crate::limits::FRAME_BYTES_MAX;
 pub use agent_info::*;
 pub use assignments::*;
 pub use base::fence::{Fence, FenceCheck, epoch_first_term, next_epoch_term};
-pub use base::limits::{FRAME_BYTES_MAX, MASTERS_MAX};
+pub use base::limits::MASTERS_MAX;
 pub use reports::*;
 pub use requests::*;
 pub use restarts::*;

@@ -13,7 +13,7 @@ use crate::task::volumes::VolumeKey;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeInventory {
-    /// At most [`VOLUME_COPIES_LISTED_MAX`](base::limits::VOLUME_COPIES_LISTED_MAX).
+    /// At most [`VOLUME_COPIES_LISTED_MAX`](crate::limits::VOLUME_COPIES_LISTED_MAX).
     pub copies: Vec<StoredCopy>,
     /// Whether less than the headroom of the disk is free.
     pub is_disk_short: bool,

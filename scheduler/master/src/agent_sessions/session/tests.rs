@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use base::ids::KeyId;
-use base::limits::AGENTS_PER_KEY_MAX;
 use base::time::Timestamp;
 use serde_json::json;
 use spec::wire::{AgentInfo, TaskState, VERSION, VERSION_MIN};
+use state::limits::AGENTS_PER_KEY_MAX;
 use state::testing::fixture;
 use state::{CommandEntry, MasterEntry, SecretRecord};
 use uuid::Uuid;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use base::ids::AgentId;
-use base::limits::{BACKUP_STALL_SECONDS, MANIFEST_BYTES_MAX};
+use base::limits::MANIFEST_BYTES_MAX;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use identity::ClusterKey;
@@ -14,6 +14,7 @@ use identity::request::ClusterKeys;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use spec::backups::{BackupSnapshot, BackupTarget};
+use spec::limits::BACKUP_STALL_SECONDS;
 use spec::task::volumes::VolumeKey;
 use spec::wire::Fence;
 use state::BackupSettings;

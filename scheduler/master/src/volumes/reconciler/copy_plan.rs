@@ -40,12 +40,12 @@ pub fn due(
 mod tests {
     use std::sync::Arc;
 
-    use base::limits::REPLACED_COPY_SECONDS;
     use diagnosis::measured::volume_copies::set_aside_copies;
     use serde_json::json;
     use spec::task::volumes::VolumeKey;
     use spec::wire::volume_copies::{CopyContent, CopyLabel, StoredCopy};
     use spec::wire::{AgentInfo, TaskState};
+    use state::limits::REPLACED_COPY_SECONDS;
     use state::testing::cluster::{TestState, info_with_disk, resident};
     use state::{Command, VolumeCommand, VolumeStep, VolumeTransferKind};
 

@@ -69,7 +69,7 @@ fn a_run_that_does_not_fit_leaves_the_index_as_it_was() {
     let plans =
         place_all(&mut index, &state, &[gang(&[role])], &[], plan_options(PlacementPolicy::default(), 1));
     assert!(plans[0].placements.is_empty() && !plans[0].failures.is_empty());
-    new.update(&state.agents, limits::AGENT_TASKS_MAX);
+    new.update(&state.agents, crate::limits::AGENT_TASKS_MAX);
     assert_eq!(index.block(0), new.block(0));
 }
 

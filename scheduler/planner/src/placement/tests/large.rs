@@ -45,7 +45,7 @@ fn reasons_counted_by_blocks_are_those_of_each_agent() {
         let mut expected = RejectCounts::default();
         for agent in state.agents.values() {
             expected.processed += 1;
-            let reason = first_reason(&state, &app, agent, limits::AGENT_TASKS_MAX);
+            let reason = first_reason(&state, &app, agent, crate::limits::AGENT_TASKS_MAX);
             reason.into_iter().for_each(|reason| expected.declined[reason as usize] += 1);
         }
         let failure = plan(&state, &app, 1, 1).failures.remove(0).1;

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ids::{AgentId, AppId};
-use base::limits;
 use base::time::Timestamp;
 use serde_json::json;
 use spec::app::App;
@@ -34,7 +33,7 @@ const NOW: Timestamp = Timestamp::from_millis(5_000);
 fn plan_options(policy: PlacementPolicy, seed: u64) -> PlanOptions<'static> {
     PlanOptions {
         policy,
-        tasks_per_agent: limits::AGENT_TASKS_MAX,
+        tasks_per_agent: crate::limits::AGENT_TASKS_MAX,
         conditions: &NO_CONDITIONS,
         failed: &[],
         pre_pulled: &[],

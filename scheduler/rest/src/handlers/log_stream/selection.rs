@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use api::{RunDetails, RunTaskInfo, TaskPhase};
 use base::ids::{AgentId, RunId, TaskId};
-use base::limits::GANG_ATTEMPTS_KEPT_MAX;
 use base::time::Timestamp;
+use spec::limits::GANG_ATTEMPTS_KEPT_MAX;
 use spec::wire::TaskState;
 use state::{AppEntry, AppliedEntry, Condition, State, Task, short_task};
 use views::json::task::container_states;

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::ids::AgentId;
-use base::limits::METRICS_AGENTS_MAX;
 use diagnosis::measured::usage::UsageReport;
 use spec::wire::MachineConditions;
 use state::agent_condition::AgentConditions;
 use state::{Agent, Presence, Scheduling, State};
 
 use super::Samples;
+use crate::limits::METRICS_AGENTS_MAX;
 
 /// The metrics of all agents that have some.
 #[derive(Debug, Default)]

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use base::ids::{AgentId, AppId};
-use base::limits::{METRICS_APPS_MAX, METRICS_USAGE_TASKS_MAX};
 use base::time::Timestamp;
 use diagnosis::measured::usage::UsageReport;
 use diagnosis::problems::{SilentCounts, SilentTasks, repeated_failure, serving_count};
@@ -17,6 +16,7 @@ use state::{AppEntry, Condition, FailureKind, State};
 use views::lookup;
 
 use super::{Samples, sum_measured};
+use crate::limits::{METRICS_APPS_MAX, METRICS_USAGE_TASKS_MAX};
 
 /// The name of a metric, and how its value is read from `T`.
 type AppMetric<T, V> = (&'static str, fn(&T) -> V);

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::ids::AgentId;
-use base::limits::METRICS_APPS_MAX;
 use base::time::Timestamp;
 use routes::{AppTraffic, IngressReport, LATENCY_BOUNDS_MICROS};
 use state::{HostCertificateStatus, RoutingScope, State};
@@ -13,6 +12,7 @@ use views::json::ingress::source_name;
 
 use super::Samples;
 use super::agents::agent_labels;
+use crate::limits::METRICS_APPS_MAX;
 
 /// The name of a counter, and how its value is read.
 type TrafficMetric = (&'static str, fn(&AppTraffic) -> u64);

@@ -1,10 +1,10 @@
 //! The metrics of mirrors. Connected volumes share their snapshots, and appear under the first of them.
 
-use base::limits::METRICS_APPS_MAX;
 use base::time::Timestamp;
 use state::{MirrorSnapshot, State, short_task};
 
 use crate::json::metrics::Samples;
+use crate::limits::METRICS_APPS_MAX;
 
 pub(super) fn add_to(samples: &mut Samples, state: &State, now: Timestamp) {
     let mut sets = state.mirror_sets();

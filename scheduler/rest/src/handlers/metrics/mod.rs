@@ -21,7 +21,6 @@ use std::time::Instant;
 
 use axum::http::{StatusCode, header};
 use axum::response::Response;
-use base::limits::METRICS_APPS_MAX;
 use diagnosis::measured::master_status::{self, MasterRole, MasterStatus, role_name};
 use diagnosis::problems::{job_failure, unresolved_skips};
 use master::context::keys::MasterTls;
@@ -42,6 +41,7 @@ use crate::context::ApiContext;
 use crate::context::counters::{HTTP_METHODS, MESOS_STATES, MetricCounters};
 use crate::handlers::masters;
 use crate::json::metrics::Samples;
+use crate::limits::METRICS_APPS_MAX;
 use crate::requests::request::ApiRequest;
 use crate::responses::response;
 

@@ -5,13 +5,13 @@ use std::cmp::Reverse;
 
 use api::{PartialAmounts, QuotaInfo};
 use base::ids::GroupId;
-use base::limits::METRICS_APPS_MAX;
 use base::time::Timestamp;
 use planner::queue::{QueueView, WAIT_BOUNDS_SECONDS, WaitTimes};
 use state::{EvictionCause, RUN_WAIT_SECONDS, RunInfo, State};
 use views::json::shares::quota_list;
 
 use super::Samples;
+use crate::limits::METRICS_APPS_MAX;
 
 const MEBIBYTE: f64 = 1024.0 * 1024.0;
 

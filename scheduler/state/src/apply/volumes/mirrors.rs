@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use base::limits::MIRROR_DEFAULTS_MAX;
 use mutants::Mutant;
 
 use crate::apply::ApplyContext;
 use crate::apply::reports::truncated;
+use crate::limits::MIRROR_DEFAULTS_MAX;
 use crate::model::{
     FailoverGround, Mirror, MirrorRefusal, MirrorSetting, MirrorStep, Task, VolumeClaim, VolumeRefusal,
     VolumeTransfer, VolumeTransferKind,

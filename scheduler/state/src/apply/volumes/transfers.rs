@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use base::ids::{AgentId, TaskId};
-use base::limits::{FORMER_VOLUME_COPIES_MAX, PREVIOUS_VOLUME_COPIES_MAX};
 
 use crate::apply::ApplyContext;
 use crate::apply::reports::truncated;
 use crate::feasibility::speaks;
+use crate::limits::{FORMER_VOLUME_COPIES_MAX, PREVIOUS_VOLUME_COPIES_MAX};
 use crate::model::{
     FormerCopy, Goal, KillReason, Outcome, RefusalReason, Task, VolumeClaim, VolumeCommand, VolumeCopy,
     VolumeRefusal, VolumeStep, VolumeTransfer, VolumeTransferKind,

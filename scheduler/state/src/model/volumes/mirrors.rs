@@ -5,7 +5,6 @@
 //! is given up in another way may still run, and the claim remembers that.
 
 use base::ids::{AgentId, AppId, TaskId};
-use base::limits::FORMER_VOLUME_COPIES_MAX;
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::MirrorPolicy;
@@ -13,6 +12,7 @@ use spec::task::volumes::VolumeKey;
 
 use super::VolumeClaim;
 use crate::feasibility::speaks;
+use crate::limits::FORMER_VOLUME_COPIES_MAX;
 use crate::model::{Agent, FormerCopy, VolumeCopy};
 
 /// The first version of the protocol with snapshots.

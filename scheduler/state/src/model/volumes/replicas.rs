@@ -1,10 +1,10 @@
 //! The replicas of a volume in one list, and the two rules about them: which may be deleted, and which is the best to go on with.
 
-use base::limits::REPLACED_COPY_SECONDS;
 use base::time::Timestamp;
 use mutants::Mutant;
 use spec::backups::BackupSubject;
 
+use crate::limits::REPLACED_COPY_SECONDS;
 use crate::model::{Presence, State, Volume, VolumeClaim, VolumeCopy, VolumeTransferKind};
 
 /// What a replica is for.

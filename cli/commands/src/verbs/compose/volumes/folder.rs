@@ -133,7 +133,7 @@ impl FolderUpdate {
             }
             self.local.skipped.insert(path);
         }
-        let most = base::limits::TREE_ENTRIES_MAX;
+        let most = blobs::limits::TREE_ENTRIES_MAX;
         ensure!(self.local.files.len() <= most, "it has more than {most} files");
         Ok(())
     }

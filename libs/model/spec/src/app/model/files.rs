@@ -3,10 +3,10 @@
 use std::path::{Component, Path, PathBuf};
 
 use base::ids::TreeId;
-use base::limits::TASK_FILES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::is_default;
+use crate::limits::TASK_FILES_MAX;
 use crate::validation::violation::Violation;
 
 /// A file or directory of the cluster's store, of which each task gets a copy.

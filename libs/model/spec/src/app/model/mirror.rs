@@ -2,8 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use base::limits::{MIRROR_PAUSE_MILLIS_MAX, MIRROR_SECONDS_MAX};
 use serde::{Deserialize, Serialize};
+
+use crate::limits::{MIRROR_PAUSE_MILLIS_MAX, MIRROR_SECONDS_MAX};
 
 /// How a mirror is kept up to date. Of two policies, the lesser has the shorter interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -13,9 +13,9 @@ pub(super) use deprecated::translate;
 pub(super) use finish::finish;
 
 use base::ids::{canonical_path, is_canonical};
-use base::limits::DEPENDENCIES_MAX;
 
 use super::raw::RawApp;
+use crate::limits::DEPENDENCIES_MAX;
 
 /// Makes the ids of a document absolute: they are relative to the group `base`. An invalid path stays as it
 /// is, and validation refuses it.

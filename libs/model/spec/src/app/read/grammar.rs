@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use base::ids::is_canonical;
-use base::limits::{ID_BYTES_MAX, ID_SEGMENTS_MAX};
 use regex::Regex;
 
 use super::json::{JsonNode, TextRule};
+use crate::limits::{ID_BYTES_MAX, ID_SEGMENTS_MAX};
 
 static PATH_ID: LazyLock<Regex> = LazyLock::new(|| {
     let segment = r"(([a-z0-9]|[a-z0-9][a-z0-9\-]*[a-z0-9])\.)*([a-z0-9]|[a-z0-9][a-z0-9\-]*[a-z0-9])";

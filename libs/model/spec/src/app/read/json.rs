@@ -332,7 +332,7 @@ impl<'a> JsonNode<'a> {
 
     /// Parses a priority, which may be negative.
     pub(crate) fn priority(self) -> Option<i32> {
-        let max = i64::from(base::limits::PRIORITY_MAX);
+        let max = i64::from(crate::limits::PRIORITY_MAX);
         match self.whole(i64::MIN, i64::MAX, "error.expected.int")? {
             number if !(-max..=max).contains(&number) => self.error(&format!("must be from -{max} to {max}")),
             number => i32::try_from(number).ok(),

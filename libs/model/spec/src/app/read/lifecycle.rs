@@ -1,13 +1,12 @@
 //! Parses `autoscale`, `restart`, `schedule`, `mirror` and `failover`.
 
-use base::limits::{MIRROR_PAUSE_MILLIS_MAX, MIRROR_SECONDS_MAX, STOP_AFTER_SECONDS_MAX};
-
 use super::grammar::count;
 use super::json::JsonNode;
 use crate::app::model::{
     AppRestart, AppSchedule, Autoscale, DependencyCondition, FailoverPolicy, MirrorPolicy, RestartPolicy,
     UnreachableStrategy,
 };
+use crate::limits::{MIRROR_PAUSE_MILLIS_MAX, MIRROR_SECONDS_MAX, STOP_AFTER_SECONDS_MAX};
 use crate::primitives::cron::{Cron, time_zone};
 
 const POLICIES: &[(&str, RestartPolicy)] =

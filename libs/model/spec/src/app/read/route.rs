@@ -1,12 +1,12 @@
 //! Parses `routes`.
 
-use base::limits::ROUTE_TIMEOUT_SECONDS_MAX;
 use routes::{BasicAuth, ForwardAuth, RateLimit, RouteRules, parse_network};
 use serde_json::Value;
 
 use super::grammar::*;
 use super::json::{JsonErrors, JsonNode};
 use crate::app::model::{PortSelector, Publication, RouteDefinition};
+use crate::limits::ROUTE_TIMEOUT_SECONDS_MAX;
 use crate::validation::violation::Violations;
 
 const PUBLICATIONS: &[(&str, Publication)] =

@@ -1,12 +1,12 @@
 //! Parses volumes (marathon.md section 2.7). A volume is a union: its kinds are tried in order. If none fits,
 //! the errors are those of the last one, a host volume, and of the kinds whose own field is there.
 
-use base::limits::VOLUME_OPTIONS_DEPTH_MAX;
 use serde_json::{Map, Value};
 
 use super::grammar::*;
 use super::json::JsonNode;
 use crate::app::model::*;
+use crate::limits::VOLUME_OPTIONS_DEPTH_MAX;
 
 type ReadVolume = fn(JsonNode<'_>) -> Option<Volume>;
 

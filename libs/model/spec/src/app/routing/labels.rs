@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use base::limits::ROUTES_MAX;
-
 use super::{AppRoute, AppRouting, BrokenRule};
 use crate::app::model::App;
+use crate::limits::ROUTES_MAX;
 use crate::validation::violation::{Violation, shortened};
 
 /// Number of warnings for one definition.

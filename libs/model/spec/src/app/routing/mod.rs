@@ -10,8 +10,9 @@ mod traefik;
 
 use std::fmt;
 
-use base::limits::ROUTE_PATH_BYTES_MAX;
 use routes::RouteRules;
+
+use crate::limits::ROUTE_PATH_BYTES_MAX;
 
 pub use self::exposure::{TRAEFIK_LABEL, TraefikReach, is_traefik};
 use self::labels::LabelReader;

@@ -1,9 +1,9 @@
 //! Checks the rules of a route, whether they come from fields or from labels.
 
-use base::limits::ROUTE_RULES_BYTES_MAX;
 use routes::{AuthUrl, RouteRules, htpasswd};
 
 use super::is_host;
+use crate::limits::ROUTE_RULES_BYTES_MAX;
 use crate::validation::violation::{Violation, shortened};
 
 /// With other values, the two ends of a connection would disagree about where a message ends.

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use base::limits::ROUTES_MAX;
-
 use super::labels::{LabelReader, RESTRICTS_ACCESS, RoutingLabel, TRAEFIK};
 use super::middlewares::{MIDDLEWARES, Middlewares, RouterEffects};
 use super::{AppRoute, RouteAddress, RouteOrigin, exposure, is_host, is_path};
 use crate::app::model::{App, DeclaredPort, HostPort, PortSelector, Protocol};
+use crate::limits::ROUTES_MAX;
 
 const ROUTERS: &str = "traefik.http.routers.";
 const SERVICES: &str = "traefik.http.services.";

@@ -7,7 +7,7 @@ const AT: &str = "/backupExclude";
 
 pub(super) fn backups(subject: ValidationInput<'_>, found: &mut Findings) {
     let excluded = subject.app.backup_exclude.as_deref().unwrap_or_default();
-    if excluded.is_empty() || !found.at_most(base::limits::VOLUMES_MAX, excluded.len(), AT, "volumes") {
+    if excluded.is_empty() || !found.at_most(crate::limits::VOLUMES_MAX, excluded.len(), AT, "volumes") {
         return;
     }
     let volumes = subject.app.container.iter().flat_map(|container| &container.volumes);

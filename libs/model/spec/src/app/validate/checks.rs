@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use base::limits::HEALTH_CHECKS_MAX;
-
 use super::{Findings, ValidationInput};
 use crate::app::model::*;
+use crate::limits::HEALTH_CHECKS_MAX;
 use crate::validation::violation::Violation;
 
 pub(super) fn checks(subject: ValidationInput<'_>, found: &mut Findings) {

@@ -1,9 +1,8 @@
 //! Rules about `autoscale`, `restart`, `schedule`, `runToCompletion`, `mirror`, `failover` and `members`.
 
-use base::limits::MEMBERS_MAX;
-
 use super::{Findings, ValidationInput};
 use crate::app::model::{Autoscale, RestartPolicy, Volume, VolumeMode};
+use crate::limits::MEMBERS_MAX;
 
 pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     let app = subject.app;

@@ -26,11 +26,11 @@ pub(crate) use volume::persistent_volume_violations;
 use std::fmt::Display;
 
 use base::ids::canonical_path;
-use base::limits::{DEPENDENCIES_MAX, ID_BYTES_MAX, ID_SEGMENTS_MAX};
 
 use super::context::AppRoles;
 use super::model::{App, Artifact, TaskFiles};
 use super::raw::RawApp;
+use crate::limits::{DEPENDENCIES_MAX, ID_BYTES_MAX, ID_SEGMENTS_MAX};
 use crate::validation::features::Features;
 use crate::validation::violation::Violation;
 

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use base::limits::PORTS_MAX;
-
 use super::{Findings, ValidationInput};
 use crate::app::model::*;
+use crate::limits::PORTS_MAX;
 use crate::validation::violation::all_distinct;
 
 pub(super) fn networks(subject: ValidationInput<'_>, found: &mut Findings) {

@@ -3,13 +3,13 @@
 
 use std::sync::LazyLock;
 
-use base::limits::{CONSTRAINTS_MAX, PATTERNS_BYTES_MAX};
 use regex::Regex;
 
 use super::{Findings, ValidationInput};
 use crate::app::model::Operator;
 use crate::app::pattern::{Pattern, compile_new};
 use crate::app::update::constraint_parts;
+use crate::limits::{CONSTRAINTS_MAX, PATTERNS_BYTES_MAX};
 
 static IS_VALUE: LazyLock<Regex> = LazyLock::new(|| Regex::new("^[a-zA-Z0-9_/.-]*$").expect("a constant"));
 

@@ -1,9 +1,8 @@
 //! The rules of pods, with Marathon's messages and paths. Those that apps have too are checked by the same code.
 
-use base::limits::{CONTAINERS_MAX, PORTS_MAX, VOLUMES_MAX};
-
 use super::*;
 use crate::app::model::*;
+use crate::limits::{CONTAINERS_MAX, PORTS_MAX, VOLUMES_MAX};
 use crate::validation::violation::all_distinct;
 
 /// Where a pod has the fields that the rules for apps report.

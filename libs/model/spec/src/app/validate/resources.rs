@@ -1,10 +1,9 @@
 //! Rules about resources and their limits (marathon.md section 2.1).
 
-use base::limits::DEVICE_KINDS_MAX;
-
 use super::{Findings, ValidationInput, format_double};
 use crate::app::devices::check_requested_kind;
 use crate::app::raw::{RawLimit, RawLimits};
+use crate::limits::DEVICE_KINDS_MAX;
 
 pub(super) fn resources(subject: ValidationInput<'_>, found: &mut Findings) {
     let app = subject.app;

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use base::limits::{ROUTE_PATH_BYTES_MAX, ROUTES_MAX};
-
 use super::{Findings, ValidationInput};
 use crate::app::model::{PortSelector, Protocol, RouteDefinition};
 use crate::app::raw::RawApp;
 use crate::app::routing::{is_host, is_path, rule_checks};
+use crate::limits::{ROUTE_PATH_BYTES_MAX, ROUTES_MAX};
 use crate::validation::violation::Violation;
 
 /// Whether a definition has nothing to run, and needs nothing since all its routes are redirects.

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
 use base::ids::GroupId;
-use base::limits::VOLUMES_MAX;
 
 use super::{Findings, ValidationInput};
 use crate::app::model::{SharedVolume, Volume};
+use crate::limits::VOLUMES_MAX;
 
 const AT: &str = "/sharedVolumes";
 

@@ -1,10 +1,9 @@
 //! Rules about upgrades, unreachable agents, apps with persistent volumes, and labels with a special meaning
 //! (marathon.md sections 2.1, 2.11 and 2.12).
 
-use base::limits::STOP_AFTER_SECONDS_MAX;
-
 use super::{Findings, ValidationInput, format_double};
 use crate::app::model::*;
+use crate::limits::STOP_AFTER_SECONDS_MAX;
 
 const SINGLE_INSTANCE_LABEL: &str = "MARATHON_SINGLE_INSTANCE_APP";
 

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use base::limits::{VOLUME_CONSTRAINTS_MAX, VOLUMES_MAX};
 use regex::Regex;
 use serde_json::Value;
 
 use super::{Findings, ValidationInput};
 use crate::app::model::*;
 use crate::app::pattern;
+use crate::limits::{VOLUME_CONSTRAINTS_MAX, VOLUMES_MAX};
 use crate::validation::violation::{Violation, all_distinct};
 
 /// Names that no persistent or secret volume may have.
