@@ -10,8 +10,8 @@ use spec::wire::TaskState;
 
 use super::ApplyContext;
 use super::task_endings::Ending;
-use crate::model::array::IndexEnd;
-use crate::model::job::DROPPED_MAX;
+use crate::model::jobs::array::IndexEnd;
+use crate::model::jobs::job::DROPPED_MAX;
 use crate::model::{ArrayProgress, Attempt, Event, Goal, IndexAttempts, JobRefusal, KillReason, Run, Task};
 
 impl ApplyContext<'_> {

@@ -9,7 +9,7 @@ use base::time::Timestamp;
 use spec::app::{App, StoredApp};
 
 use super::ApplyContext;
-use crate::model::definition_changes::{ChangeKind, compare};
+use crate::model::apps::definition_changes::{ChangeKind, compare};
 use crate::model::{
     AppEntry, Deploy, Event, Expect, Outcome, PutApp, RefusalReason, SCALE_DECISIONS_KEPT, ScaleDecision,
     State, Versions,

@@ -14,9 +14,9 @@ use spec::{Resources, Violation, Violations};
 use super::ApplyContext;
 use super::deploy::PreparedDeploy;
 use crate::limits::TASK_SECRETS_MAX;
-use crate::model::definition_changes::ChangeKind;
-use crate::model::group::below;
-use crate::model::group_use::{Use, use_of_app, use_of_instances};
+use crate::model::access::group_use::{Use, use_of_app, use_of_instances};
+use crate::model::apps::definition_changes::ChangeKind;
+use crate::model::apps::group::below;
 use crate::model::{
     AccessCommand, AccessRefusal, AuditEntry, ClientCommand, Command, Deploy, Deployment, GroupCommand,
     JobCommand, Outcome, RefusalReason, Requester, RouteObstacle, Run, State, VolumeStep, definitions_of,

@@ -20,8 +20,8 @@ use super::resident::{self, ResidentChange};
 use super::volumes::AppFate;
 use super::{ApplyContext, deployments, external_volumes, route_claims, service_ports, shared};
 use crate::limits::{DEPLOYMENTS_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
-use crate::model::definition_changes::{ChangeKind, compare, running_config_version};
-use crate::model::route_owners::RoutedApp;
+use crate::model::apps::definition_changes::{ChangeKind, compare, running_config_version};
+use crate::model::traffic::route_owners::RoutedApp;
 use crate::model::{
     ActionKind, AppEntry, Command, Deploy, Deployment, DeploymentAction, DeploymentStep, Event, Expect,
     FailureCounts, Goal, GroupCommand, GroupDeploy, GroupOriginals, GroupRequest, KillReason, Originals,

@@ -9,7 +9,7 @@ use spec::{Violation, Violations};
 use super::dependencies::TargetApps;
 use super::deploy::ChangedApp;
 use crate::model::RefusalReason;
-use crate::model::app_indexes::exclusive_volumes;
+use crate::model::apps::app_indexes::exclusive_volumes;
 
 /// Most conflicts that a refusal names. Each app of a change may conflict with all others, and all of them would take gigabytes
 /// on every master. The audit log keeps less than this, so it is the same on masters of releases that name all.

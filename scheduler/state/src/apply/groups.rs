@@ -18,7 +18,7 @@ use spec::app::group::GroupDefinition;
 use super::dependencies::TargetApps;
 use super::deploy::{ChangedApp, same_identifier};
 use super::{ApplyContext, shared};
-use crate::model::definition_changes::ChangeKind;
+use crate::model::apps::definition_changes::ChangeKind;
 use crate::model::{
     Deploy, Group, GroupCommand, GroupDeploy, GroupOriginals, GroupRefusal, GroupRequest, Outcome, PutApp,
     RefusalReason, ReleaseParts, State, groups_around, scaled_instances,

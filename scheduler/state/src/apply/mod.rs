@@ -51,7 +51,7 @@ use base::ids::{AgentId, AppId, TaskId};
 use base::time::Timestamp;
 use mutants::Mutant;
 
-use crate::model::instance_ids::InstanceIds;
+use crate::model::tasks::instance_ids::InstanceIds;
 use crate::model::{
     Agent, AppEntry, AppliedEntry, Command, CommandEntry, Event, Outcome, RefusalReason, Requester, State,
 };

@@ -5,7 +5,7 @@ use spec::app::App;
 
 use super::ApplyContext;
 use super::deploy::PreparedDeploy;
-use crate::model::definition_changes::ChangeKind;
+use crate::model::apps::definition_changes::ChangeKind;
 use crate::model::{
     AccessCommand, AccessRefusal, Command, GroupRefusal, GuardedLoss, JobCommand, MirrorStep, RefusalReason,
     VolumeStep, VolumeTransferKind,

@@ -11,7 +11,7 @@ use spec::task::image::pushed_name;
 
 use super::ApplyContext;
 use super::group_releases::recording_groups;
-use crate::model::release_parts::secret_names;
+use crate::model::apps::release_parts::secret_names;
 use crate::model::{
     AccessCommand, Command, Deployment, GroupDeploy, GroupRefusal, GroupRelease, JobCommand, Outcome,
     PushedImage, RefusalReason, ReleaseParts, SecretRecord, definitions_of, secret_group,

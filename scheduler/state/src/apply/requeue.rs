@@ -9,7 +9,7 @@ use spec::wire::TaskState;
 
 use super::ApplyContext;
 use super::task_endings::Ending;
-use crate::model::array::IndexEnd;
+use crate::model::jobs::array::IndexEnd;
 use crate::model::{AttemptCause, Event, Goal, IndexAttempts, JobRefusal, KillReason, Run, StopReason, Task};
 
 /// A task that asks for it at once, again and again, must not keep the masters busy.

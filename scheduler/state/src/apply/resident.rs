@@ -10,7 +10,7 @@ use spec::{Resources, Violation, Violations};
 
 use super::deploy::ChangedApp;
 use crate::feasibility::ResourceKind;
-use crate::model::definition_changes::ChangeKind;
+use crate::model::apps::definition_changes::ChangeKind;
 use crate::model::{RefusalReason, State};
 
 const VOLUMES: &str = "Persistent volumes can not be changed!";

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use spec::app::App;
 
-use crate::model::definition_changes::{ChangeKind, compare};
+use crate::model::apps::definition_changes::{ChangeKind, compare};
 use crate::model::{PutApp, RefusalReason, SERVICE_PORTS, State};
 
 /// Returns the definitions of a change with their service ports assigned. An app first gets back the ports

@@ -11,7 +11,7 @@ use base::ids::{AppId, JobId};
 use base::time::Timestamp;
 
 use crate::limits::CERTIFICATES_MAX;
-use crate::model::route_owners::top_level_group;
+use crate::model::traffic::route_owners::top_level_group;
 use crate::{
     AcmeClient, AcmeSettings, CertificateFailure, CertificateFault, CertificateSource, HostRecord,
     RoutingScope, ServerCertificate, State, wildcard_of,

@@ -11,7 +11,7 @@ use spec::app::{App, PortSelector, Protocol, Publication};
 use spec::dns::names::unique_name;
 use spec::task::task_ports::task_ports;
 
-use crate::model::route_owners::top_level_group;
+use crate::model::traffic::route_owners::top_level_group;
 use crate::model::{Goal, MasterInfo, RouteObstacle, State, Task};
 
 /// Which routes exist.

@@ -11,7 +11,7 @@ use spec::app::App;
 use crate::feasibility::condition::AgentCondition;
 use crate::feasibility::speaks;
 use crate::limits::UNUSED_TREE_SECONDS_MAX;
-use crate::model::versions::KeptDefinition;
+use crate::model::apps::versions::KeptDefinition;
 use crate::model::{Agent, Presence, State, TREE_COPIES, TreeRecord};
 
 /// The version of the protocol from which agents have a store.

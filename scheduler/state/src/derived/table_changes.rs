@@ -11,7 +11,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use mutants::Mutant;
 
-use crate::model::route_owners::top_level_group;
+use crate::model::traffic::route_owners::top_level_group;
 use crate::{AddressName, Agent, RoutingScope, State};
 
 /// What has to be derived again.

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::external_volumes::using;
 use super::*;
-use crate::model::group_use::use_of_app;
+use crate::model::access::group_use::use_of_app;
 
 /// Returns ids of which many share their DNS name: it has dashes in place of dots and slashes, and lacks long runs of dashes.
 fn any_id() -> impl Strategy<Value = String> {

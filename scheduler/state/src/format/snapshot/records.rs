@@ -23,8 +23,8 @@ use uuid::Uuid;
 use super::access::{AccessRecord, access_records};
 use super::certificates::{self, CertificatesRecord};
 use super::store::{self, StoreRecord};
-use crate::model::route_owners::ClaimTimes;
-use crate::model::versions::KeptDefinition;
+use crate::model::apps::versions::KeptDefinition;
+use crate::model::traffic::route_owners::ClaimTimes;
 use crate::model::{
     Agent, AppEntry, Condition, Deployment, DeploymentStep, Eviction, EvictionCause, FailureCause,
     FeatureLevel, Gang, Goal, Group, GroupOriginals, ImageCheck, JobEntry, KeptVersion, MasterInfo,
@@ -391,7 +391,7 @@ pub(super) struct TaskRecord {
     #[serde(skip)]
     pub(super) restarts: Option<spec::wire::TaskRestarts>,
     #[serde(skip)]
-    pub(super) primary_term: Option<crate::model::primary::PrimaryTerm>,
+    pub(super) primary_term: Option<crate::model::apps::primary::PrimaryTerm>,
 }
 
 base::tagged_fields!(TaskRecord {

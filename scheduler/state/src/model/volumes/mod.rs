@@ -14,9 +14,11 @@
 //!
 //! Claims are what is stored. Decisions about data read them as a [`Volume`](volume::Volume), with its [`replicas`].
 
+pub(super) mod backups;
 pub(super) mod mirrors;
 pub(super) mod replicas;
 mod shared;
+pub(crate) mod store;
 pub(super) mod transfers;
 pub(super) mod volume;
 

@@ -1,0 +1,223 @@
+//! The releases of groups: who deployed what, with all definitions of that moment, so that a whole group can go back.
+//!
+//! A change becomes a release if its client asks for that. Every group around its apps records it, under a number of its own. The
+//! releases of the root are only about the apps that are in no other group.
+
+#![allow(missing_docs, reason = "the fields of records say what they are")]
+
+use std::sync::Arc;
+
+use base::ids::{AppId, DeploymentId, GroupId};
+use base::time::Timestamp;
+use serde::{Deserialize, Serialize};
+use spec::app::{App, StoredApp};
+use spec::job::Job;
+
+use super::definition_changes::{ChangeKind, compare};
+use crate::model::{
+    AppEntry, Deploy, GroupDeploy, GroupRequest, ImageTag, Lifetime, PushedImage, PutApp, ReleaseParts,
+    State, VersionVerdict,
+};
+
+/// What a client says about a release. Unknown texts are empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReleaseNote {
+    /// The login name, since several people may share a token.
+    pub user: String,
+    pub commit: String,
+    /// Whether the working tree differed from the commit.
+    pub is_dirty: bool,
+    pub message: String,
+}
+
+base::tagged_fields!(ReleaseNote {
+    1 user = String::new();
+    2 commit = String::new();
+    3 is_dirty = false;
+    4 message = String::new();
+});
+
+/// Makes a change a release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseRequest {
+    pub note: ReleaseNote,
+    /// The new lifetime of the top-level group of its apps.
+    pub lifetime: Option<Lifetime>,
+}
+
+/// One release of a group.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GroupRelease {
+    pub number: u64,
+    /// The version of the change, and of the apps that it has changed.
+    pub version: Timestamp,
+    /// See [`Requester::name`](crate::model::Requester::name).
+    pub by: Arc<str>,
+    pub note: ReleaseNote,
+    /// All apps of the group, ordered by id; `None` if they were too large.
+    pub apps: Option<Vec<StoredApp>>,
+    /// About its size in a snapshot.
+    pub bytes: usize,
+    /// The jobs that this release or an earlier one has saved, each after those that it depends on.
+    pub jobs: Vec<Arc<Job>>,
+    /// The group's tags that its apps and these jobs use.
+    pub images: Vec<(ImageTag, PushedImage)>,
+    /// The number of the release to which it has rolled back.
+    pub returns_to: Option<u64>,
+}
+
+base::tagged_fields!(GroupRelease {
+    1 number;
+    2 version;
+    3 by;
+    4 note;
+    5 apps = None;
+    6 bytes;
+    7 jobs = Vec::new();
+    8 images = Vec::new();
+    9 returns_to = None;
+});
+base::serde_as_tagged_fields!(ReleaseNote, GroupRelease);
+
+// Lets `Arc` compare addresses first.
+impl Eq for GroupRelease {}
+
+impl GroupRelease {
+    pub(crate) const AUTO_REVERT: &str = "auto-revert";
+
+    /// Whether the masters have made it, to take back a bad one.
+    pub fn is_automatic(&self) -> bool {
+        *self.by == *Self::AUTO_REVERT
+    }
+
+    pub fn definitions(&self) -> impl Iterator<Item = &Arc<App>> {
+        self.apps.iter().flatten().map(|app| &app.0)
+    }
+
+    pub fn has_app(&self, id: &AppId) -> bool {
+        self.apps.as_ref().is_some_and(|apps| apps.binary_search_by(|app| app.0.id.cmp(id)).is_ok())
+    }
+}
+
+impl State {
+    /// Returns the releases of a group, the oldest first.
+    pub fn releases_of_group(&self, group: &GroupId) -> &[Arc<GroupRelease>] {
+        self.group_releases.get(group).map_or(&[], |releases| releases)
+    }
+
+    /// Returns the apps that a release of this group would have now. One-off commands are part of none.
+    pub(crate) fn released_apps<'s>(&'s self, group: &'s GroupId) -> impl Iterator<Item = &'s Arc<AppEntry>> {
+        let apps: Box<dyn Iterator<Item = &Arc<AppEntry>>> = if group.is_root() {
+            Box::new(self.apps_in("/"))
+        } else {
+            Box::new(self.apps_below(group.as_str()))
+        };
+        apps.filter(|entry| !entry.app.start_on_attach)
+    }
+
+    /// Returns the apps to put and to remove for a return to a release; `None` if it has no definitions.
+    pub fn return_to(&self, group: &GroupId, release: &GroupRelease) -> Option<(Vec<PutApp>, Vec<AppId>)> {
+        let put = release.apps.as_ref()?.iter().map(|app| PutApp::replacing_current(self, app.0.clone()));
+        let added = self.released_apps(group).map(|entry| &entry.app.id).filter(|id| !release.has_app(id));
+        Some((put.collect(), added.cloned().collect()))
+    }
+
+    /// Returns the change that rolls a group back to a release, and is one itself; `None` if it has no definitions. The `note` gets
+    /// the commit of that release.
+    pub fn rollback_to(
+        &self,
+        group: &GroupId,
+        release: &GroupRelease,
+        id: DeploymentId,
+        note: ReleaseNote,
+        keeps_passwords: bool,
+    ) -> Option<GroupDeploy> {
+        let (mut put, remove) = self.return_to(group, release)?;
+        put.iter_mut().filter(|_| keeps_passwords).for_each(|put| self.keep_passwords(&mut put.app.0));
+        let note =
+            ReleaseNote { commit: release.note.commit.clone(), is_dirty: release.note.is_dirty, ..note };
+        let is_whole = self.feature_level().since_0_6();
+        Some(GroupDeploy {
+            deploy: Deploy { force: true, put, remove, ..Deploy::new(id) },
+            request: if is_whole { GroupRequest::ReturnApps } else { GroupRequest::Apps },
+            address: GroupId::root(),
+            if_match: None,
+            release: Some(ReleaseRequest { note, lifetime: None }),
+            parts: ReleaseParts {
+                returns_to: is_whole.then(|| (group.clone(), release.number)),
+                ..ReleaseParts::default()
+            },
+        })
+    }
+
+    /// Returns the jobs that a return to this release removes, each before those that it depends on.
+    pub fn jobs_added_since(&self, group: &GroupId, release: &GroupRelease) -> Vec<Arc<Job>> {
+        let latest = self.releases_of_group(group).last().into_iter().flat_map(|last| last.jobs.iter().rev());
+        let is_added = |job: &&Arc<Job>| {
+            self.jobs.contains_key(&job.id) && release.jobs.iter().all(|it| it.id != job.id)
+        };
+        latest.filter(is_added).cloned().collect()
+    }
+
+    /// Whether a later release has rolled this one back, and none has returned to it since.
+    pub fn is_rolled_back(&self, group: &GroupId, release: &GroupRelease) -> bool {
+        self.lineage(group).all(|other| other.number != release.number)
+    }
+
+    /// Returns the releases that have led to the present, the latest first. A rollback leads to its target.
+    fn lineage(&self, group: &GroupId) -> impl Iterator<Item = &Arc<GroupRelease>> + use<'_> {
+        let mut next = u64::MAX;
+        self.releases_of_group(group).iter().rev().filter(move |release| {
+            let is_next = release.number <= next;
+            next = release.returns_to.filter(|_| is_next).unwrap_or(next);
+            is_next
+        })
+    }
+
+    /// Whether a return to this release would change nothing.
+    pub fn is_current_release(&self, group: &GroupId, release: &GroupRelease) -> bool {
+        let is_same = |app: &Arc<App>| {
+            self.app(&app.id).is_some_and(|entry| {
+                entry.app.version == app.version
+                    || compare(&mut App::clone(app), &entry.app) == ChangeKind::Unchanged
+                        && entry.keeps_image(app.config_version(), entry.app.config_version())
+            })
+        };
+        self.released_apps(group).all(|entry| release.has_app(&entry.app.id))
+            && release.definitions().all(is_same)
+            && self.has_jobs_and_images(&release.jobs, &release.images)
+            && self.jobs_added_since(group, release).is_empty()
+    }
+
+    /// Whether one of the versions that a release has made is known to have failed.
+    pub fn is_failed_release(&self, release: &GroupRelease, now: Timestamp) -> bool {
+        let changed = release.definitions().filter(|app| app.version == release.version);
+        changed.filter_map(|app| self.app(&app.id)).any(|entry| {
+            self.version_verdicts(entry, now).get(&release.version) == Some(&VersionVerdict::Failed)
+        })
+    }
+
+    /// Returns the release to which a group goes back by default: the last one that differs from the present, and has neither
+    /// failed nor been rolled back.
+    pub fn previous_release(&self, group: &GroupId, now: Timestamp) -> Option<&Arc<GroupRelease>> {
+        let releases = self.releases_of_group(group);
+        let mut failed = releases.to_vec();
+        failed.retain(|release| self.is_failed_release(release, now));
+        // A later release that leaves a failed app as it is has that fault too.
+        let is_sound = |release: &GroupRelease| {
+            release.definitions().all(|app| {
+                failed.iter().all(|failed| failed.version != app.version)
+                    || self.app(&app.id).is_some_and(|entry| {
+                        self.version_verdicts(entry, now).get(&app.version) != Some(&VersionVerdict::Failed)
+                    })
+            })
+        };
+        // A rollback may differ from its target, in the passwords that it has kept.
+        let mut reached = None;
+        self.lineage(group).find(|release| {
+            let is_current = reached == Some(release.number) || self.is_current_release(group, release);
+            reached = release.returns_to.filter(|_| is_current);
+            !is_current && is_sound(release)
+        })
+    }
+}

@@ -1,0 +1,172 @@
+//! Which checkpoint an attempt gets, and which ones are kept. A checkpoint may catch its program in the middle of a write, so each
+//! instance has its latest one and the previous one.
+
+use std::collections::BTreeSet;
+
+use base::ids::{JobId, RunId, TaskId, TreeId, TreeKey};
+use serde::{Deserialize, Serialize};
+use spec::job::index_name;
+use spec::job::saved_files::sandbox_path;
+use spec::wire::TaskState;
+use uuid::Uuid;
+
+use crate::model::{Attempt, JobRefusal, Run, RunInfo, SavedFiles, SavedTree, State};
+
+/// After this many failures without a new checkpoint, one attempt gets the previous one. A single failure may have any cause.
+const FAILURES_BEFORE_PREVIOUS: usize = 2;
+
+/// One of the two checkpoints of each instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CheckpointChoice {
+    /// The one that was saved last.
+    Latest,
+    /// The one before it.
+    Previous,
+}
+
+/// With the position of its instance.
+type InheritedCheckpoint = (TreeKey, u32, SavedFiles);
+
+impl State {
+    /// Returns the latest and the previous checkpoint of an instance.
+    fn checkpoints_of(&self, run: &RunId, instance: Uuid) -> [Option<SavedTree<'_>>; 2] {
+        let mut found = [None; 2];
+        for saved @ (.., files) in self.saved_of_run(run) {
+            if files.is_checkpoint && files.tasks.iter().any(|task| task.instance == instance) {
+                found[usize::from(files.is_previous)] = Some(saved);
+            }
+        }
+        found
+    }
+
+    /// Returns the tree whose work a new one includes. With a checkpoint, each attempt has the results of those before it.
+    pub(crate) fn superseded_by(&self, new: &SavedFiles) -> Option<SavedTree<'_>> {
+        let has_checkpoint = new.is_checkpoint || self.runs.get(&new.run)?.job.checkpoint.is_some();
+        let task = new.tasks.first().filter(|_| has_checkpoint && self.feature_level().since_0_6())?;
+        self.saved_of_run(&new.run).into_iter().find(|(.., old)| {
+            old.is_checkpoint == new.is_checkpoint
+                && !old.is_previous
+                && old.tasks.iter().all(|it| it.instance == task.instance)
+        })
+    }
+
+    fn chosen_checkpoint(&self, run: &Run, instance: Uuid) -> Option<SavedTree<'_>> {
+        self.checkpoints_of(&run.info.id, instance)[usize::from(self.falls_back(run, instance, None))]
+    }
+
+    /// Whether an instance's next attempt gets its previous checkpoint, counting an attempt that is just `ending`.
+    pub(crate) fn falls_back(&self, run: &Run, instance: Uuid, ending: Option<&Attempt>) -> bool {
+        let [Some((_, record, files)), previous] = self.checkpoints_of(&run.info.id, instance) else {
+            return false;
+        };
+        let own = run.info.attempts.iter().map(|attempt| &**attempt).filter(|attempt| {
+            let restarts_all = run.gang.is_some() && !run.job.restart_of(attempt.rank).is_alone();
+            restarts_all || run.info.task_of(attempt).instance.uuid == instance
+        });
+        let failures = own.chain(ending).filter(|attempt| {
+            attempt.state == TaskState::Failed
+                && attempt
+                    .exit_code
+                    .is_some_and(|code| u32::try_from(code).ok() != run.job.run.restart.requeue_exit_code)
+                && attempt.staged_at >= record.used_at
+        });
+        let is_unreadable = failures.count() % (FAILURES_BEFORE_PREVIOUS + 1) == FAILURES_BEFORE_PREVIOUS;
+        // Before the very first checkpoint there was none.
+        is_unreadable && (previous.is_some() || files.generation == 1)
+    }
+
+    /// Returns the checkpoint of its own instance from which a task continues.
+    pub fn own_checkpoint_for(&self, task: &TaskId) -> Option<TreeId> {
+        self.chosen_checkpoint(self.runs.get(task.run()?)?, task.instance.uuid).map(|(key, ..)| key.tree)
+    }
+
+    /// Returns the tree with the checkpoint directory of a task. In data-parallel training only the first instance writes one, and all
+    /// read it.
+    pub fn checkpoint_for(&self, task: &TaskId) -> Option<TreeId> {
+        let run = self.runs.get(task.run()?)?;
+        let has_directory = |(.., files): &SavedTree<'_>| {
+            run.job.checkpoint.as_ref().is_none_or(|spec| files.has_directory(&spec.path))
+        };
+        let instances = [Some(task.instance.uuid), run.gang.as_ref().map(|_| run.info.instance)];
+        let mut found = instances.into_iter().filter_map(|instance| self.chosen_checkpoint(run, instance?));
+        found.find(has_directory).map(|(key, ..)| key.tree)
+    }
+
+    /// Returns the checkpoint that has to go for a new one of a task: the previous one, unless that may be the last readable one.
+    pub(in crate::model) fn displaced_checkpoint(
+        &self,
+        task: &TaskId,
+        is_doubtful: bool,
+    ) -> Option<SavedTree<'_>> {
+        let [latest, previous] = self.checkpoints_of(task.run()?, task.instance.uuid);
+        let keeps_previous = previous
+            .is_some_and(|(key, ..)| is_doubtful || self.own_checkpoint_for(task) == Some(key.tree))
+            && !mutants::is_enabled(mutants::Mutant::DropReadableCheckpoint);
+        if keeps_previous || !self.feature_level().since_0_6() { latest } else { previous }
+    }
+
+    /// Returns the run that a new one of a job continues, and its checkpoints.
+    pub(crate) fn checkpoints_to_resume(
+        &self,
+        id: &JobId,
+        choice: CheckpointChoice,
+        named: Option<&RunId>,
+    ) -> Result<(&RunInfo, Vec<InheritedCheckpoint>), JobRefusal> {
+        let named = named.filter(|_| !mutants::is_enabled(mutants::Mutant::ResumeLatestRun));
+        let is_meant = |run: &RunId| named.is_none_or(|named| named == run);
+        let refuse = |reason| Err(JobRefusal::NotResumable(reason));
+        let entry = self.job(id).ok_or_else(|| JobRefusal::NoJob(id.clone()))?;
+        let Some(spec) = &entry.job.checkpoint else {
+            return refuse(format!("the job {id} keeps no checkpoint"));
+        };
+        if let Some(active) = self.runs_of(id).find(|run| is_meant(&run.info.id)) {
+            return refuse(format!("the run {} has not ended", active.info.id));
+        }
+        let mut saved = Vec::from_iter(self.saved_of_job(id).filter(|(_, record, files)| {
+            files.is_checkpoint && self.expiry_of_saved(record).is_some_and(|at| at > self.now)
+        }));
+        let has_any = |run: &RunId| is_meant(run) && saved.iter().any(|(.., files)| files.run == *run);
+        let Some(last) = entry.ended_runs().into_iter().map(|run| &run.info).find(|run| has_any(&run.id))
+        else {
+            return refuse(match named {
+                Some(run) => format!(
+                    "the store has no checkpoint of {run}; if a later run has taken it over, resume that one"
+                ),
+                None => format!("the store has no checkpoint of {id}"),
+            });
+        };
+        saved.retain(|(.., files)| files.run == last.id);
+        if !saved.iter().any(|(.., files)| files.has_directory(&spec.path)) {
+            return refuse(format!("the run {} has saved no {}", last.id, spec.path));
+        }
+        let swapped =
+            saved.iter().filter(|(.., files)| files.is_previous && choice == CheckpointChoice::Previous);
+        let swapped = BTreeSet::from_iter(swapped.map(|(.., files)| files.tasks[0].instance));
+        if choice == CheckpointChoice::Previous && swapped.is_empty() {
+            return refuse(format!("the run {} has only its latest checkpoint", last.id));
+        }
+        let indexes = entry.job.array.as_ref().map(spec::job::JobArray::all_indexes);
+        let mut inherited = Vec::new();
+        for (key, _, files) in saved {
+            let task = &files.tasks[0];
+            let position = last.position_of(&files.id_of(task));
+            let name = match &indexes {
+                Some(indexes) => (position < indexes.count()).then(|| index_name(indexes.at(position))),
+                None => entry.job.identity(position, 1).map(|identity| identity.name()),
+            };
+            if name != task.name {
+                return refuse(format!("the job has other instances or indexes than its run {}", last.id));
+            }
+            let is_previous = files.is_previous != swapped.contains(&task.instance);
+            inherited.push((key.clone(), position, SavedFiles { is_previous, ..files.clone() }));
+        }
+        Ok((last, inherited))
+    }
+}
+
+impl SavedFiles {
+    fn has_directory(&self, path: &str) -> bool {
+        self.paths.first().is_some_and(|first| sandbox_path(first) == sandbox_path(path))
+    }
+}

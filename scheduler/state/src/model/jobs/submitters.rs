@@ -1,0 +1,94 @@
+//! Who has submitted a run, and as which Unix user its commands run.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base::ids::{GroupId, Owner};
+
+use crate::model::{Requester, State, Task};
+
+/// The person or program behind a run. It is a copy, so a revoked token changes neither the history nor the user of a schedule.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Submitter {
+    /// The name of the access token. Empty for what was submitted before 0.5.
+    pub name: Arc<str>,
+    /// The Unix user that the token is bound to.
+    pub unix_user: Option<Arc<str>>,
+}
+
+base::tagged_fields!(Submitter {
+    1 name;
+    2 unix_user = None;
+});
+base::serde_as_tagged_fields!(Submitter);
+
+impl Task {
+    /// Returns the group that directly contains its app or job.
+    pub(crate) fn group(&self) -> GroupId {
+        let group = GroupId::of_app(&self.app.id);
+        // The definition of a run has the id `/GROUP/JOB/RUN`.
+        self.id.run().and_then(|_| group.parent()).unwrap_or(group)
+    }
+}
+
+impl State {
+    /// Returns what is recorded of a client.
+    pub(crate) fn submitter_for(&self, requester: Option<&Requester>) -> Submitter {
+        let Some(by) = requester.filter(|_| self.feature_level().since_0_5()) else {
+            return Submitter::default();
+        };
+        let unix_user = self.access.tokens.get(&by.name).and_then(|token| token.unix_user.clone());
+        Submitter { name: by.name.clone(), unix_user }
+    }
+
+    /// Returns who has submitted an active run; `None` for an app, or if nobody is recorded.
+    pub fn submitter_of(&self, owner: &Owner) -> Option<&Arc<str>> {
+        let Owner::Run(run) = owner else { return None };
+        Some(&self.runs.get(&**run)?.info.submitter.name).filter(|name| !name.is_empty())
+    }
+
+    /// Returns the group whose jobs share a user id with the task of a run. A token for `/lab` may also create the job `lab`, which
+    /// must not get the user of the jobs beside it.
+    pub fn user_group_of(&self, task: &Task) -> GroupId {
+        let own = GroupId::of_app(&task.app.id);
+        let around = task.group();
+        let mut groups = self.access.tokens.values().map(|token| &token.group);
+        if groups.any(|group| group.contains(own.as_str()) && !group.contains(around.as_str())) {
+            own
+        } else {
+            around
+        }
+    }
+
+    /// Returns the bound users that a task may not name. An app has no submitter, so it may name those of its own group's tokens.
+    pub fn users_reserved_from(&self, task: &Task) -> Vec<String> {
+        if task.app.template().containers().all(|container| container.definition().user.is_none()) {
+            return Vec::new();
+        }
+        let (mut own, mut all) = (BTreeSet::new(), BTreeSet::new());
+        for token in self.access.tokens.values() {
+            all.extend(token.unix_user.as_deref());
+            if task.id.run().is_none() && !token.group.is_root() && token.group.contains(task.app.id.as_str())
+            {
+                own.extend(token.unix_user.as_deref());
+            }
+        }
+        all.difference(&own).map(|user| (*user).to_owned()).collect()
+    }
+
+    /// Drops what is recorded unasked, and what a master that went back to 0.4 could not read in a snapshot.
+    pub(crate) fn forget_submitters(&mut self) {
+        self.usage.clear();
+        self.holdings.of_submitters.clear();
+        for id in self.runs.clone().keys() {
+            Arc::make_mut(&mut self.runs[id]).info.submitter = Submitter::default();
+        }
+        for id in self.jobs.clone().keys() {
+            let entry = Arc::make_mut(&mut self.jobs[id]);
+            entry.saved_by = Submitter::default();
+            for run in entry.successes.latest.iter_mut().chain(entry.failures.latest.iter_mut()) {
+                Arc::make_mut(run).info.submitter = Submitter::default();
+            }
+        }
+    }
+}

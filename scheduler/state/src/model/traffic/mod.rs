@@ -1,0 +1,6 @@
+//! How requests reach tasks: routes, their certificates and the cluster network.
+
+pub(crate) mod certificates;
+pub(super) mod ingress_pages;
+pub(crate) mod network;
+pub(crate) mod route_owners;
