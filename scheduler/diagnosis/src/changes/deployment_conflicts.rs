@@ -12,7 +12,7 @@
 //! \* if the change names all apps of the deployment. The removal of all these apps replaces any deployment.
 //!
 //! A forced change cancels the deployments that lock its apps. If one of these still has to replace tasks of other apps, that
-//! part of it goes on when the change has ended (`apply/deployments.rs`).
+//! part of it goes on when the change has ended (`apply/apps/deployments.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

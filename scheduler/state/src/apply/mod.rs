@@ -3,47 +3,16 @@
 //! entry; there is no clock, no randomness, and no map that is iterated in any order but that of its keys.
 
 mod access;
-mod agents;
 mod alerts;
-mod arrays;
-mod autoscaling;
-mod backoff;
-mod backups;
-mod certificates;
-mod client_commands;
-mod dependencies;
-mod deploy;
-mod deployments;
-mod evictions;
-mod expiry;
-mod external_volumes;
-mod gangs;
-mod group_releases;
-mod groups;
-mod images;
-mod instance_indexes;
+mod apps;
 mod jobs;
 mod machines;
-mod masters;
-mod network;
-mod placements;
-mod protection;
-mod release_parts;
-mod releases;
-mod reports;
-mod requeue;
-mod resident;
-mod restart_together;
-mod route_claims;
-mod runs;
-mod service_ports;
-mod store;
-mod task_endings;
+mod tasks;
 mod time_repair;
-mod trust;
+mod traffic;
 mod volumes;
 
-pub(crate) use service_ports::service_ports;
+pub(crate) use traffic::service_ports::service_ports;
 
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mutants::Mutant;
 
 use crate::apply::ApplyContext;
-use crate::apply::reports::truncated;
+use crate::apply::tasks::reports::truncated;
 use crate::limits::MIRROR_DEFAULTS_MAX;
 use crate::model::{
     FailoverGround, Mirror, MirrorRefusal, MirrorSetting, MirrorStep, Task, VolumeClaim, VolumeRefusal,

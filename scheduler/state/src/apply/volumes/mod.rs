@@ -1,7 +1,11 @@
 //! Claims the persistent volumes of tasks, and releases them. The modules change their replicas.
 
+pub(super) mod backups;
+pub(super) mod external_volumes;
 mod mirrors;
+pub(super) mod resident;
 mod shared;
+pub(super) mod store;
 mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -15,7 +19,7 @@ use spec::task::volumes::VolumeKey;
 use spec::wire::TaskState;
 
 use super::ApplyContext;
-use super::task_endings::Ending;
+use super::tasks::task_endings::Ending;
 use crate::model::{AppEntry, Outcome, Presence, ReplicaRole, State, Task, VolumeClaim, VolumeCopies};
 
 /// The volumes with which the placements of one command can still start tasks of an app. Finding them reads all claims of

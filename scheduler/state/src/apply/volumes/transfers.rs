@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::ids::{AgentId, TaskId};
 
 use crate::apply::ApplyContext;
-use crate::apply::reports::truncated;
+use crate::apply::tasks::reports::truncated;
 use crate::feasibility::speaks;
 use crate::limits::{FORMER_VOLUME_COPIES_MAX, PREVIOUS_VOLUME_COPIES_MAX};
 use crate::model::{

@@ -1,0 +1,7 @@
+//! Changes jobs, and starts and ends their runs.
+
+pub(super) mod arrays;
+pub(super) mod definitions;
+pub(super) mod gangs;
+pub(super) mod requeue;
+pub(super) mod runs;
