@@ -14,8 +14,8 @@ use state::{AppliedEntry, Command, Event, State};
 
 use super::actions::order_kills;
 use super::{
-    ClockJump, ControlSettings, IngressBackends, LeaderMemory, PrePullRequest, reconcile, split_command,
-    successors,
+    ClockJump, ControlSettings, IngressBackends, LeaderMemory, PrePullRequest, apps::successors, reconcile,
+    split_command,
 };
 use crate::placement::{QueueReport, RunReasons};
 use crate::queue::QueueView;

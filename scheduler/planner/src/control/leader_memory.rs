@@ -9,12 +9,12 @@ use imbl::OrdMap;
 use state::agent_condition::AgentConditions;
 use state::{AppliedEntry, Event, Presence, State};
 
-use super::app_view::ClockJumps;
-use super::failed_agents::FailedAgents;
-use super::ingress_backends::IngressBackends;
-use super::lost_places::LostPlaces;
-use super::runs::RunQueue;
-use super::successors::Successors;
+use super::apps::app_view::ClockJumps;
+use super::apps::successors::Successors;
+use super::jobs::runs::RunQueue;
+use super::machines::failed_agents::FailedAgents;
+use super::tasks::lost_places::LostPlaces;
+use super::traffic::ingress_backends::IngressBackends;
 use super::work_queue::WorkQueue;
 use crate::placement::{AgentIndex, FailedAgent, QueueReport, Reservation, TaskDemand};
 use crate::queue::{PlacementQueue, TurnResult};

@@ -19,33 +19,13 @@
 
 #[doc(hidden)]
 pub mod actions;
-#[doc(hidden)]
-pub mod app_view;
-mod arrays;
+mod apps;
 mod control_loop;
-mod failed_agents;
-mod failing_tasks;
-mod gangs;
-mod ingress_backends;
-mod inputs;
-mod kill_delay;
-#[doc(hidden)]
-pub mod kill_selection;
+mod jobs;
 mod leader_memory;
-mod lost_places;
-mod members;
-mod migrate;
-mod per_agent;
-mod place_tasks;
-mod releases;
-mod rolling_update;
-#[doc(hidden)]
-pub mod runs;
-mod scale;
-mod scheduled;
-#[doc(hidden)]
-pub mod successors;
-mod turns;
+mod machines;
+mod tasks;
+mod traffic;
 #[doc(hidden)]
 pub mod work_queue;
 
@@ -59,13 +39,21 @@ use crate::placement::{PlacementPolicy, PlanOptions};
 
 pub use actions::split_command;
 use actions::{AppActions, CommandBuilder};
-use app_view::{AppView, ClockJump};
+#[doc(hidden)]
+pub use apps::app_view;
+use apps::app_view::{AppView, ClockJump};
+#[doc(hidden)]
+pub use apps::successors;
+pub use apps::successors::PrePullRequest;
 pub use control_loop::{ControlLoop, NextAction};
-pub use ingress_backends::IngressBackends;
+#[doc(hidden)]
+pub use jobs::runs;
+use jobs::runs::RunExaminer;
 pub use leader_memory::LeaderMemory;
-use place_tasks::ReturnedAgents;
-use runs::RunExaminer;
-pub use successors::PrePullRequest;
+#[doc(hidden)]
+pub use tasks::kill_selection;
+use tasks::place_tasks::ReturnedAgents;
+pub use traffic::ingress_backends::IngressBackends;
 
 /// Maximum number of tasks that one pass examines: the unsettled tasks of each app, and all tasks of an app of which some are
 /// chosen to end. It bounds the cost of a pass, also after an election, when every app is examined.
@@ -182,7 +170,7 @@ pub fn reconcile(
     }
     builder.complete_steps(work_queue::completed_steps(state, &mut memory.queue));
     let examiner = RunExaminer { state, term_began, clock_jumps, now, settings };
-    runs::examine_due(&examiner, &mut memory.runs, &mut memory.waiting, &mut builder);
+    jobs::runs::examine_due(&examiner, &mut memory.runs, &mut memory.waiting, &mut builder);
     let (policy, tasks_per_agent) = (settings.placement, settings.tasks_per_agent);
     let failed = memory.failed_agents(state, builder.demands(), now);
     let pre_pulled = memory.successors.pre_pulled(state, builder.demands());
@@ -195,14 +183,14 @@ pub fn reconcile(
         now,
         seed,
     };
-    let evicts_from = place_tasks::evicts_from(&conditions, answered_since, now);
+    let evicts_from = tasks::place_tasks::evicts_from(&conditions, answered_since, now);
     let is_waiting = |run: &Run| examiner.examine(run).is_waiting;
-    let placements = turns::take_turns(state, memory, &mut builder, options, evicts_from, is_waiting);
-    releases::request_resources(state, &mut memory.queue);
+    let placements = tasks::turns::take_turns(state, memory, &mut builder, options, evicts_from, is_waiting);
+    apps::releases::request_resources(state, &mut memory.queue);
     let mut commands = builder.into_commands(placements, seed);
     postpone_refused(state, memory, &mut commands);
-    place_tasks::postpone_sharers(state, memory, &mut commands);
-    successors::plan(state, memory, &commands, options);
+    tasks::place_tasks::postpone_sharers(state, memory, &mut commands);
+    apps::successors::plan(state, memory, &commands, options);
     ReconcileResult { commands, next_due: memory.next_due(now) }
 }
 
@@ -210,51 +198,51 @@ pub fn reconcile(
 #[doc(hidden)]
 pub fn decide(view: &AppView<'_>) -> AppActions {
     let mut actions = AppActions::default();
-    failing_tasks::handle_unreachable(view, &mut actions);
-    failing_tasks::replace_overdue(view, &mut actions);
-    failing_tasks::replace_stranded(view, &mut actions);
-    failing_tasks::replace_unconfirmed(view, &mut actions);
-    failing_tasks::replace_unhealthy(view, &mut actions);
-    releases::end_watch(view, &mut actions);
+    tasks::failing_tasks::handle_unreachable(view, &mut actions);
+    tasks::failing_tasks::replace_overdue(view, &mut actions);
+    tasks::failing_tasks::replace_stranded(view, &mut actions);
+    tasks::failing_tasks::replace_unconfirmed(view, &mut actions);
+    tasks::failing_tasks::replace_unhealthy(view, &mut actions);
+    apps::releases::end_watch(view, &mut actions);
     let paused = view.entry.filter(|_| matches!(view.phase, AppPhase::Paused(_)));
     if paused.is_some_and(|entry| view.state.unmet_dependency(entry).is_some()) {
         // No event of the other app has this one examined.
         actions.set_due(view.now.plus_millis(RECHECK_MILLIS / 2));
     }
     if let Some((entry, app)) = view.entry.zip(view.per_agent_definition()) {
-        per_agent::decide(view, entry, app, &mut actions);
-        kill_delay::delay_kills(view, &mut actions);
+        apps::per_agent::decide(view, entry, app, &mut actions);
+        traffic::kill_delay::delay_kills(view, &mut actions);
         return actions;
     }
-    migrate::end_overdue(view, &mut actions);
+    machines::migrate::end_overdue(view, &mut actions);
     if let Some(entry) = view.entry.filter(|entry| !view.is_ending() && entry.app.schedule.is_some())
         && let app = view.state.effective_definition(entry)
         && app.schedule.is_some()
     {
-        scheduled::decide(view, entry, &app, &mut actions);
+        apps::scheduled::decide(view, entry, &app, &mut actions);
         return actions;
     }
-    migrate::follow_peers(view, &mut actions);
+    machines::migrate::follow_peers(view, &mut actions);
     match (view.app, view.phase) {
-        (None, _) => scale::remove_tasks(view, &mut actions),
-        (Some(app), AppPhase::Maintained) => scale::maintain(view, app, &mut actions),
+        (None, _) => apps::scale::remove_tasks(view, &mut actions),
+        (Some(app), AppPhase::Maintained) => apps::scale::maintain(view, app, &mut actions),
         (Some(app), AppPhase::Paused(deployment)) => {
-            releases::keep_tasks(view, app, deployment, &mut actions)
+            apps::releases::keep_tasks(view, app, deployment, &mut actions)
         }
         (Some(app), AppPhase::Changing(kind, deployment)) => match kind {
-            ActionKind::StopApplication => scale::remove_tasks(view, &mut actions),
+            ActionKind::StopApplication => apps::scale::remove_tasks(view, &mut actions),
             // `apply` completes `StartApplication` at once, so the control loop never sees it.
             ActionKind::StartApplication | ActionKind::ScaleApplication => {
-                scale::scale(view, app, deployment, &mut actions);
+                apps::scale::scale(view, app, deployment, &mut actions);
             }
             ActionKind::RestartApplication => {
-                rolling_update::replace_tasks(view, app, deployment, &mut actions)
+                apps::rolling_update::replace_tasks(view, app, deployment, &mut actions)
             }
         },
     }
-    members::keep_majority(view, &mut actions);
-    successors::hold_kills(view, &mut actions);
-    kill_delay::delay_kills(view, &mut actions);
+    apps::members::keep_majority(view, &mut actions);
+    apps::successors::hold_kills(view, &mut actions);
+    traffic::kill_delay::delay_kills(view, &mut actions);
     actions
 }
 
@@ -275,7 +263,7 @@ fn record_actions(
     actions: AppActions,
 ) {
     memory.queue.record_progress(view.id, view.deployment, actions.is_done);
-    let placement = place_tasks::decide_placement(memory, view, &actions);
+    let placement = tasks::place_tasks::decide_placement(memory, view, &actions);
     memory.successors.record(view, &actions, placement.demand.is_some());
     let due = [actions.due, placement.due].into_iter().flatten().min();
     let taken = builder.add_app(actions, placement.demand);

@@ -9,12 +9,12 @@ use spec::app::App;
 use spec::wire::TaskState;
 use state::{JobCommand, Placement, Run, RunPlacement, State};
 
-use super::actions::{CommandBuilder, PatternBudget};
-use super::failed_agents::AGENTS_MAX;
-use super::gangs::{self, WaitingGang};
-use super::leader_memory::LeaderMemory;
 use super::place_tasks;
-use super::runs::{self, RunQueue};
+use crate::control::actions::{CommandBuilder, PatternBudget};
+use crate::control::jobs::gangs::{self, WaitingGang};
+use crate::control::jobs::runs::{self, RunQueue};
+use crate::control::leader_memory::LeaderMemory;
+use crate::control::machines::failed_agents::AGENTS_MAX;
 use crate::placement::{
     Demand, DemandKind, FailedAgent, PlacementReason, PlanOptions, Priority, TaskDemand,
     placement_failure_reason,
@@ -31,7 +31,7 @@ const PAUSE_MILLIS_PER_INSTANCE: u64 = 1;
 
 /// Places the demands of `builder` and the runs that are due, and evicts for them. Returns the placements of apps. Must also be
 /// called if nothing waits: otherwise the agent index would keep an old state in memory.
-pub(super) fn take_turns(
+pub(in crate::control) fn take_turns(
     state: &State,
     memory: &mut LeaderMemory,
     builder: &mut CommandBuilder,

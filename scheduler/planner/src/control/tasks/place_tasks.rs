@@ -10,10 +10,10 @@ use spec::primitives::resources::Resources;
 use state::agent_condition::AgentConditions;
 use state::{Agent, AppEntry, Command, Presence, State, task_id_range};
 
-use super::actions::AppActions;
-use super::app_view::AppView;
-use super::leader_memory::LeaderMemory;
-use super::{RECHECK_MILLIS, releases};
+use crate::control::actions::AppActions;
+use crate::control::apps::app_view::AppView;
+use crate::control::leader_memory::LeaderMemory;
+use crate::control::{RECHECK_MILLIS, apps::releases};
 use crate::placement::{Priority, TaskDemand};
 use crate::queue::{LineShape, QueueArrival, TurnResult};
 
@@ -39,7 +39,7 @@ pub struct ReturnedAgents<'a> {
 impl<'a> ReturnedAgents<'a> {
     /// Returns the agents that are back, if an app may have no more than its share on them for now; `None` if apps need not
     /// wait for the others. The first agent was back at `began`.
-    pub(super) fn of(
+    pub(in crate::control) fn of(
         state: &'a State,
         conditions: &AgentConditions,
         began: Timestamp,
@@ -80,16 +80,16 @@ impl<'a> ReturnedAgents<'a> {
 
 /// Whether an app's missing tasks are placed now.
 #[derive(Debug, Default)]
-pub(super) struct PlacementDecision {
+pub(in crate::control) struct PlacementDecision {
     /// The tasks to place now.
-    pub(super) demand: Option<TaskDemand>,
+    pub(in crate::control) demand: Option<TaskDemand>,
     /// End of the launch delay, if there is one.
-    pub(super) due: Option<Timestamp>,
+    pub(in crate::control) due: Option<Timestamp>,
 }
 
 /// Decides whether missing tasks may be placed now: not during the launch delay, not if this version has just found no agent, and
 /// not the first ones of an app while another one has to run before. While agents come back, some of the tasks wait for these.
-pub(super) fn decide_placement(
+pub(in crate::control) fn decide_placement(
     memory: &mut LeaderMemory,
     view: &AppView<'_>,
     actions: &AppActions,
@@ -160,7 +160,12 @@ fn is_growing(state: &State, app: &AppId) -> bool {
 }
 
 /// Adds an app to the queue for a turn in this pass.
-pub(super) fn join_queue(state: &State, memory: &mut LeaderMemory, tasks: &TaskDemand, now: Timestamp) {
+pub(in crate::control) fn join_queue(
+    state: &State,
+    memory: &mut LeaderMemory,
+    tasks: &TaskDemand,
+    now: Timestamp,
+) {
     let (id, owner) = (&tasks.app.id, Owner::from(tasks.app.id.clone()));
     let arrival = QueueArrival {
         shape: LineShape::Own(owner.clone()),
@@ -175,7 +180,12 @@ pub(super) fn join_queue(state: &State, memory: &mut LeaderMemory, tasks: &TaskD
 }
 
 /// Records why some tasks of an app could not be placed in its turn.
-pub(super) fn record_result(state: &State, memory: &mut LeaderMemory, app: &App, result: TurnResult) {
+pub(in crate::control) fn record_result(
+    state: &State,
+    memory: &mut LeaderMemory,
+    app: &App,
+    result: TurnResult,
+) {
     memory.queue.leaves_resources |= result.failures.iter().any(|failure| failure.leaves_resources);
     // No event says that a port is not kept any more, so these apps are tried again whenever their timer expires.
     let failures = result.failures.iter().filter(|failure| !failure.leaves_port);
@@ -194,7 +204,11 @@ pub(super) fn record_result(state: &State, memory: &mut LeaderMemory, app: &App,
 
 /// Leaves to the next pass the placements that may have to follow an earlier one to its agent, because that one creates a shared
 /// volume of their group.
-pub(super) fn postpone_sharers(state: &State, memory: &mut LeaderMemory, commands: &mut [Command]) {
+pub(in crate::control) fn postpone_sharers(
+    state: &State,
+    memory: &mut LeaderMemory,
+    commands: &mut [Command],
+) {
     let Some(Command::Place(placements)) = commands.last_mut() else { return };
     let mut chosen = BTreeMap::new();
     placements.retain(|placement| {
@@ -214,7 +228,11 @@ pub(super) fn postpone_sharers(state: &State, memory: &mut LeaderMemory, command
 
 /// Returns the time before which nothing is evicted, because agents that are not back yet may have room. The first agent was
 /// back at `began`.
-pub(super) fn evicts_from(conditions: &AgentConditions, began: Timestamp, now: Timestamp) -> Timestamp {
+pub(in crate::control) fn evicts_from(
+    conditions: &AgentConditions,
+    began: Timestamp,
+    now: Timestamp,
+) -> Timestamp {
     let is_any_away = began <= now && conditions.values().any(|condition| condition.is_disconnected);
     if is_any_away { began.plus_millis(RETURN_MILLIS) } else { now }
 }

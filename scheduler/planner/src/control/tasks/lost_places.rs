@@ -26,16 +26,16 @@ use crate::placement::{Priority, Reservation, ReservedPart, TaskDemand};
 use crate::queue::KeptShares;
 
 /// Time for which the resources of a task are kept for the next one.
-pub(super) const RESOURCES_KEPT_MILLIS: u64 = 60_000;
+pub(in crate::control) const RESOURCES_KEPT_MILLIS: u64 = 60_000;
 /// Time for which a task must have served in any case, so that its resources are kept. Without a watch (`minHealthySeconds` of
 /// 0) each task of a crash loop has served, and the resources would be kept each time.
 const SERVED_MILLIS_MIN: u64 = 5_000;
 /// Maximum number of tasks whose resources are kept. If more end within a minute, the first ones are forgotten.
-pub(super) const RESOURCES_KEPT_MAX: usize = 1_000;
+pub(in crate::control) const RESOURCES_KEPT_MAX: usize = 1_000;
 
 /// The ports and the resources that apps have lost.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LostPlaces {
+pub(in crate::control) struct LostPlaces {
     /// The ports of each app, with their agents.
     ports: BTreeMap<AppId, BTreeSet<(u16, AgentId)>>,
     /// The tasks whose resources were lost, in the order of their ends.
@@ -52,7 +52,7 @@ struct LostResources {
 
 impl LostPlaces {
     /// Records the ports and the resources of a task that has ended.
-    pub(super) fn on_event(&mut self, event: &Event, now: Timestamp) {
+    pub(in crate::control) fn on_event(&mut self, event: &Event, now: Timestamp) {
         let (Event::TaskEnded { task, .. } | Event::TaskExpunged { task }) = event else { return };
         // The place of a victim is for the work that has evicted it.
         let Some(app) = task.id.app().filter(|_| task.evicted.is_none()) else { return };
@@ -70,7 +70,7 @@ impl LostPlaces {
     }
 
     /// Records the lost ports that the state knows of.
-    pub(super) fn add_known(&mut self, state: &State) {
+    pub(in crate::control) fn add_known(&mut self, state: &State) {
         for entry in state.apps.values() {
             for failure in entry.unreplaced_failures() {
                 entry
@@ -95,14 +95,14 @@ impl LostPlaces {
     }
 
     /// Forgets the ports of an app if no task of it is missing.
-    pub(super) fn forget_if(&mut self, app: &AppId, is_complete: impl FnOnce() -> bool) {
+    pub(in crate::control) fn forget_if(&mut self, app: &AppId, is_complete: impl FnOnce() -> bool) {
         if self.ports.contains_key(app) && is_complete() {
             self.ports.remove(app);
         }
     }
 
     /// Returns the ports that the demanded apps have to leave to others.
-    pub(super) fn kept_ports(&self, state: &State, demands: &[TaskDemand]) -> Vec<Reservation> {
+    pub(in crate::control) fn kept_ports(&self, state: &State, demands: &[TaskDemand]) -> Vec<Reservation> {
         let mut kept = Vec::new();
         if self.ports.is_empty() {
             return kept;
@@ -127,7 +127,7 @@ impl LostPlaces {
     }
 
     /// Returns the resources that are left to apps whose next tasks start soon.
-    pub(super) fn kept_resources(&mut self, state: &State, now: Timestamp) -> Vec<Reservation> {
+    pub(in crate::control) fn kept_resources(&mut self, state: &State, now: Timestamp) -> Vec<Reservation> {
         while self.resources.front().is_some_and(|lost| now.millis_since(lost.at) >= RESOURCES_KEPT_MILLIS) {
             self.resources.pop_front();
         }
@@ -152,7 +152,7 @@ impl LostPlaces {
     }
 
     /// Returns what apps keep under the maxima of their groups. Call it after [`Self::kept_resources`], which forgets old losses.
-    pub(super) fn kept_shares(&self, state: &State) -> KeptShares {
+    pub(in crate::control) fn kept_shares(&self, state: &State) -> KeptShares {
         let mut kept = KeptShares::new();
         if state.quotas().is_empty() {
             return kept;
@@ -189,7 +189,7 @@ fn is_late(entry: &AppEntry, at: Timestamp) -> bool {
 
 /// Returns a reservation for the next task of an app. Only higher priorities, and runs with roles that have lost places,
 /// may take it.
-pub(super) fn reserved_for(app: &AppId, agent: AgentId, part: ReservedPart) -> Reservation {
+pub(in crate::control) fn reserved_for(app: &AppId, agent: AgentId, part: ReservedPart) -> Reservation {
     Reservation { holder: app.clone().into(), agent, part, against: Priority::SERVICE }
 }
 

@@ -17,8 +17,8 @@ use state::{
     Task, VolumeClaim,
 };
 
-use super::failed_agents::AGENTS_MAX;
 use super::runs::{RunActions, RunQueue};
+use crate::control::machines::failed_agents::AGENTS_MAX;
 use crate::placement::{
     AgentIndex, Demand, DemandKind, FailedAgent, PlacementPolicy, PlacementReason, PlanOptions, Priority,
     TaskDemand, place_all,
@@ -32,7 +32,13 @@ const STUCK_RECHECK_MILLIS: u64 = 60_000;
 const STUCK_TRIED_MAX: usize = 4;
 
 /// Adds what a run with roles needs, besides what its tasks need.
-pub(super) fn examine(state: &State, run: &Run, gang: &Gang, now: Timestamp, actions: &mut RunActions) {
+pub(in crate::control) fn examine(
+    state: &State,
+    run: &Run,
+    gang: &Gang,
+    now: Timestamp,
+    actions: &mut RunActions,
+) {
     if run.is_ending() {
         return;
     }
@@ -71,7 +77,7 @@ fn missing_ranks(state: &State, run: &Run, gang: &Gang) -> Vec<u32> {
 }
 
 /// Instances of a run that are placed together.
-pub(super) struct WaitingGang {
+pub(in crate::control) struct WaitingGang {
     run: Arc<Run>,
     with_data: Vec<(Arc<App>, Arc<VolumeClaim>)>,
     roles: Vec<TaskDemand>,
@@ -81,7 +87,7 @@ pub(super) struct WaitingGang {
 
 impl WaitingGang {
     /// Returns the instances of a run that need places: all together if it needs all, otherwise those that are alike.
-    pub(super) fn all_of(state: &State, run: &Arc<Run>, gang: &Gang) -> Vec<Self> {
+    pub(in crate::control) fn all_of(state: &State, run: &Arc<Run>, gang: &Gang) -> Vec<Self> {
         let (with_data, mut roles) = demands_of(state, run, gang);
         roles.retain(|(demand, _)| demand.count > 0);
         let part = |with_data, roles, ranks| Self { run: run.clone(), with_data, roles, ranks };
@@ -97,18 +103,18 @@ impl WaitingGang {
             .collect()
     }
 
-    pub(super) fn demand(&self) -> Demand<'_> {
+    pub(in crate::control) fn demand(&self) -> Demand<'_> {
         let demand = Demand::new(DemandKind::Gang, Priority::RUN, &self.roles);
         Demand { with_data: &self.with_data, needs_all: self.run.needs_all_places(), ..demand }
     }
 
     /// Returns the number of instances.
-    pub(super) fn count(&self) -> usize {
+    pub(in crate::control) fn count(&self) -> usize {
         self.ranks.len()
     }
 
     /// Returns the command that takes the places of a plan.
-    pub(super) fn place(&self, placements: Vec<Placement>) -> JobCommand {
+    pub(in crate::control) fn place(&self, placements: Vec<Placement>) -> JobCommand {
         let places = self.ranks.iter().zip(placements).map(|(&rank, placement)| InstancePlace {
             rank,
             agent: placement.agent,
@@ -119,7 +125,7 @@ impl WaitingGang {
     }
 
     /// Whether the run gives up its other places since these instances have found none.
-    pub(super) fn gives_up_places(&self, state: &State, conditions: &AgentConditions) -> bool {
+    pub(in crate::control) fn gives_up_places(&self, state: &State, conditions: &AgentConditions) -> bool {
         self.run.needs_all_places()
             && may_be_evicted(state, &self.run)
             && !may_fit_soon(state, conditions, &self.demand())
@@ -128,7 +134,7 @@ impl WaitingGang {
 
 /// Returns the command that ends a run so that an earlier one gets its places, if both keep those that they have and would wait
 /// for each other for ever.
-pub(super) fn resolve_deadlock(
+pub(in crate::control) fn resolve_deadlock(
     state: &State,
     queue: &RunQueue,
     unplaced: &[WaitingGang],
@@ -235,7 +241,7 @@ fn demands_of(state: &State, run: &Run, gang: &Gang) -> (Vec<InstanceWithData>, 
 }
 
 /// Returns the agents on which instances have failed lately.
-pub(super) fn failed_agents(run: &Run) -> Vec<FailedAgent> {
+pub(in crate::control) fn failed_agents(run: &Run) -> Vec<FailedAgent> {
     let failed = run.info.attempts.iter().rev().filter(|attempt| attempt.state != TaskState::Finished);
     failed.take(AGENTS_MAX).map(|attempt| (attempt.agent.clone(), 1)).collect()
 }

@@ -21,12 +21,12 @@ use state::{
     task_id_range,
 };
 
-use super::actions::AppActions;
-use super::app_view::AppView;
-use super::{RECHECK_MILLIS, kill_selection};
+use crate::control::actions::AppActions;
+use crate::control::apps::app_view::AppView;
+use crate::control::{RECHECK_MILLIS, tasks::kill_selection};
 
 /// Replaces the tasks of an app that have to move, and keeps its number of tasks.
-pub(super) fn migrate_tasks(view: &AppView<'_>, app: &App, actions: &mut AppActions) {
+pub(in crate::control) fn migrate_tasks(view: &AppView<'_>, app: &App, actions: &mut AppActions) {
     let counts = MigrationCounts::of(view, app);
     let surplus = counts.staying.saturating_sub(counts.wanted);
     kill_selection::end_surplus(view, app, stays_on_agent, &[], surplus, actions);
@@ -36,7 +36,7 @@ pub(super) fn migrate_tasks(view: &AppView<'_>, app: &App, actions: &mut AppActi
 }
 
 /// Ends tasks that have to move, as many as the strategy of this definition allows now.
-pub(super) fn end_migrating(view: &AppView<'_>, app: &App, actions: &mut AppActions) {
+pub(in crate::control) fn end_migrating(view: &AppView<'_>, app: &App, actions: &mut AppActions) {
     let counts = MigrationCounts::of(view, app);
     if counts.staying_silent + counts.held > 0 {
         // No event says that their agents answer again.
@@ -57,7 +57,7 @@ fn migrating<'v>(view: &'v AppView<'_>) -> impl Iterator<Item = &'v Task> {
 }
 
 /// Whether the task fills an instance and stays where it is.
-pub(super) fn stays_on_agent(task: &Task) -> bool {
+pub(in crate::control) fn stays_on_agent(task: &Task) -> bool {
     !task.must_migrate() && task.fills_instance()
 }
 
@@ -139,7 +139,7 @@ fn count_silent(view: &AppView<'_>) -> usize {
 
 /// Ends the tasks that are left on a drained agent after its deadline, and sets the time of the next deadline. A task that gets
 /// a notice is ended earlier by the length of the notice.
-pub(super) fn end_overdue(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn end_overdue(view: &AppView<'_>, actions: &mut AppActions) {
     for task in view.unsettled.iter().filter(|task| task.is_migrating && task.goal == Goal::Running) {
         let notice_millis = view.state.notice_of(task).map_or(0, Notice::millis);
         let begin =
@@ -158,7 +158,7 @@ pub(super) fn end_overdue(view: &AppView<'_>, actions: &mut AppActions) {
 }
 
 /// Returns the deadline of the task's agent on the current clock, if the agent is drained and has one.
-pub(super) fn deadline(view: &AppView<'_>, task: &Task) -> Option<Timestamp> {
+pub(in crate::control) fn deadline(view: &AppView<'_>, task: &Task) -> Option<Timestamp> {
     let agent = view.state.agents.get(&task.agent)?;
     let Scheduling::Draining { deadline } = agent.scheduling else { return None };
     let timeout = deadline?.millis_since(agent.scheduling_since);
@@ -167,7 +167,7 @@ pub(super) fn deadline(view: &AppView<'_>, task: &Task) -> Option<Timestamp> {
 
 /// Restarts the tasks of an app with `sharesMachine` that its peers have left behind, as after a failover. It waits until one of
 /// them runs there, so that a machine which takes no task costs no working one.
-pub(super) fn follow_peers(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn follow_peers(view: &AppView<'_>, actions: &mut AppActions) {
     const PEERS_CHECK_MILLIS: u64 = 5_000;
     let Some(app) = view.app.filter(|app| app.shares_machine) else { return };
     actions.set_due(view.now.plus_millis(PEERS_CHECK_MILLIS));

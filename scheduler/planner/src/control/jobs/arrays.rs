@@ -6,14 +6,14 @@ use base::time::Timestamp;
 use spec::limits::ARRAY_BATCH_SECONDS_MAX;
 use state::{Goal, JobCommand, Run, State, Task};
 
-use super::app_view::ClockJumps;
 use super::runs::RunActions;
+use crate::control::apps::app_view::ClockJumps;
 
 /// Maximum number of tasks that one command ends. The others follow in the next pass.
 const TIMED_OUT_MAX: usize = 1_000;
 
 /// Adds what an array needs, besides what any task needs. Does nothing for other runs.
-pub(super) fn examine(
+pub(in crate::control) fn examine(
     state: &State,
     run: &Run,
     clock_jumps: ClockJumps,

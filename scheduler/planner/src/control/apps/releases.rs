@@ -15,17 +15,17 @@ use state::{
     max_capacity, resources_by_agent,
 };
 
-use super::actions::AppActions;
 use super::app_view::AppView;
-use super::work_queue::WorkQueue;
-use super::{RECHECK_MILLIS, TASKS_EXAMINED_MAX, kill_selection, migrate};
+use crate::control::actions::AppActions;
+use crate::control::work_queue::WorkQueue;
+use crate::control::{RECHECK_MILLIS, TASKS_EXAMINED_MAX, machines::migrate, tasks::kill_selection};
 
 /// Time after which a revert that was refused is tried again. What prevents it may end without a change of the app.
 const REVERT_RETRY_MILLIS: u64 = 10_000;
 
 /// Ends the watch of tasks that have served for long enough, and sets the time of the next one. Canaries are
 /// watched until they are promoted or stopped, and tasks whose agents do not answer until these do.
-pub(super) fn end_watch(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn end_watch(view: &AppView<'_>, actions: &mut AppActions) {
     let Some(entry) = view.entry else { return };
     let has_canaries = view.state.deployment_of(view.id).is_some_and(|one| one.has_canaries(view.id));
     let is_canary =
@@ -70,7 +70,7 @@ fn end_superseded_canaries(view: &AppView<'_>, actions: &mut AppActions) -> bool
 /// Whether launches are delayed because tasks had failed before this deployment. `apply` ends the delay only if the definition
 /// changes. The same one may be deployed again after a person has cancelled its release without going back. What was wrong may be
 /// mended, such as the image, so the deployment begins without the delay, and does not stop for these failures.
-pub(super) fn has_earlier_delay(view: &AppView<'_>, deployment: &Deployment) -> bool {
+pub(in crate::control) fn has_earlier_delay(view: &AppView<'_>, deployment: &Deployment) -> bool {
     // Delays of 0.2 do not have the time.
     let has_time = view.state.feature_level().since_0_3();
     let delay = view.entry.and_then(|entry| entry.delay).filter(|_| has_time);
@@ -81,7 +81,11 @@ pub(super) fn has_earlier_delay(view: &AppView<'_>, deployment: &Deployment) -> 
 /// release only for tasks that are still watched, so tasks that live a little longer would replace every good one. `None` for
 /// commands that end with status 0 after their watch, since they are started again, for tasks that fail on one agent only, for a
 /// deployment that goes back, and when the release is over.
-pub(super) fn late_failure(view: &AppView<'_>, app: &App, deployment: &Deployment) -> Option<Command> {
+pub(in crate::control) fn late_failure(
+    view: &AppView<'_>,
+    app: &App,
+    deployment: &Deployment,
+) -> Option<Command> {
     let is_watched = deployment.release(view.id).is_some()
         && deployment.reverts.is_none()
         && !app.run_to_completion
@@ -102,7 +106,7 @@ pub(super) fn late_failure(view: &AppView<'_>, app: &App, deployment: &Deploymen
 }
 
 /// Reverts a stopped deployment if the app asks for that and can go back. Returns whether it does.
-pub(super) fn revert(
+pub(in crate::control) fn revert(
     view: &AppView<'_>,
     app: &App,
     deployment: &Deployment,
@@ -120,7 +124,12 @@ pub(super) fn revert(
 /// Keeps the tasks of an app whose deployment is stopped, waits for another deployment, or changes other apps first. Missing
 /// tasks are started, and only tasks that have to move to other agents are replaced. Surplus tasks end if the app waits for a
 /// deployment that lacks resources. An app without a stable definition has no tasks to keep.
-pub(super) fn keep_tasks(view: &AppView<'_>, app: &App, deployment: &Deployment, actions: &mut AppActions) {
+pub(in crate::control) fn keep_tasks(
+    view: &AppView<'_>,
+    app: &App,
+    deployment: &Deployment,
+    actions: &mut AppActions,
+) {
     if revert(view, app, deployment, actions) {
         return;
     }
@@ -148,7 +157,7 @@ pub(super) fn keep_tasks(view: &AppView<'_>, app: &App, deployment: &Deployment,
 
 /// Starts canaries beside the old tasks, and moves tasks to other agents if they have to. Canaries are promoted when all
 /// of them have served for `canarySeconds`, if the app has that.
-pub(super) fn run_canaries(view: &AppView<'_>, app: &App, actions: &mut AppActions) {
+pub(in crate::control) fn run_canaries(view: &AppView<'_>, app: &App, actions: &mut AppActions) {
     if end_superseded_canaries(view, actions) || end_surplus_canaries(view, app, actions) {
         return;
     }
@@ -233,7 +242,7 @@ fn wanted_by_both(entry: &AppEntry) -> Option<u32> {
 /// Whether the deployment of an app goes on only when other apps free resources for tasks of this definition. False while tasks
 /// of the app itself end, since it gets the resources of these first. False also while new tasks do not serve yet, since
 /// clients may still use the tasks that would end.
-pub(super) fn needs_freed_resources(view: &AppView<'_>, app: &App, actions: &AppActions) -> bool {
+pub(in crate::control) fn needs_freed_resources(view: &AppView<'_>, app: &App, actions: &AppActions) -> bool {
     let is_ending = |task: &Task| task.condition == Condition::Killing;
     let is_starting = |task: &Task| task.is_current(app) && !task.is_unreachable() && !task.is_serving();
     view.deployment.is_some_and(|deployment| !deployment.is_stopped())
@@ -245,7 +254,7 @@ pub(super) fn needs_freed_resources(view: &AppView<'_>, app: &App, actions: &App
 
 /// Has surplus tasks end to free resources for the definitions that lack them: for each definition on one agent at a time, and
 /// only where that helps.
-pub(super) fn request_resources(state: &State, queue: &mut WorkQueue) {
+pub(in crate::control) fn request_resources(state: &State, queue: &mut WorkQueue) {
     let waiting = std::mem::take(&mut queue.lacking_resources);
     let deployments = waiting.iter().filter_map(|app| Some(state.deployment_of(&app.id)?.id));
     let apps = apps_with_surplus(state, deployments.collect());

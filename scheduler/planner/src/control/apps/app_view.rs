@@ -12,10 +12,10 @@ use state::agent_condition::{AgentConditions, NO_CONDITIONS};
 use state::feasibility::exceeds_agents;
 use state::{ActionKind, AppEntry, AppPhase, Deployment, LaunchDelay, State, Task};
 
-use super::ControlSettings;
-use super::ingress_backends::IngressBackends;
-use super::place_tasks::ReturnedAgents;
 use super::successors::AppSuccessors;
+use crate::control::ControlSettings;
+use crate::control::tasks::place_tasks::ReturnedAgents;
+use crate::control::traffic::ingress_backends::IngressBackends;
 
 /// One app, as one pass of the control loop sees it.
 pub struct AppView<'a> {
@@ -74,7 +74,7 @@ impl ClockJumps {
 
     /// Returns a time of the state as the current clock would have shown it. Waits are measured from there, so
     /// that none ends because the clock was set forward.
-    pub(super) fn on_current_clock(self, at: Timestamp) -> Timestamp {
+    pub(in crate::control) fn on_current_clock(self, at: Timestamp) -> Timestamp {
         self.0.into_iter().fold(at, |at, jump| {
             // The leader notices a jump up to some seconds later. What has happened meanwhile has a time of the clock after the
             // jump.
@@ -129,7 +129,7 @@ impl<'a> AppView<'a> {
     }
 
     /// Returns a view of these tasks of a run, as if they were tasks of an app. `id` is the one in their definition.
-    pub(super) fn of_run(
+    pub(in crate::control) fn of_run(
         state: &'a State,
         id: &'a AppId,
         tasks: Vec<&'a Arc<Task>>,
@@ -159,74 +159,74 @@ impl<'a> AppView<'a> {
     }
 
     /// Whether all tasks of the app have to end.
-    pub(super) fn is_ending(&self) -> bool {
+    pub(in crate::control) fn is_ending(&self) -> bool {
         self.app.is_none() || matches!(self.phase, AppPhase::Changing(ActionKind::StopApplication, _))
     }
 
     /// Returns the definition from which tasks are started now, if that runs on every agent.
-    pub(super) fn per_agent_definition(&self) -> Option<&'a Arc<App>> {
+    pub(in crate::control) fn per_agent_definition(&self) -> Option<&'a Arc<App>> {
         self.entry.filter(|_| !self.is_ending())?.per_agent_definition(self.phase)
     }
 
     /// Whether the agent of a task does not answer. What it has last reported says nothing of now: the task may have ended with
     /// its machine.
-    pub(super) fn is_silent(&self, task: &Task) -> bool {
+    pub(in crate::control) fn is_silent(&self, task: &Task) -> bool {
         self.conditions.get(&task.agent).is_some_and(|condition| condition.is_silent_or_disconnected())
     }
 
     /// Whether the agent of a task answers and can end the task now. Otherwise a kill would only take the task out of DNS.
-    pub(super) fn can_end(&self, task: &Task) -> bool {
+    pub(in crate::control) fn can_end(&self, task: &Task) -> bool {
         let condition = self.conditions.get(&task.agent);
         condition.is_none_or(|it| !it.is_silent_or_disconnected() && !it.cannot_end(task))
     }
 
     /// Returns a time of the state as the current clock would have shown it.
-    pub(super) fn on_current_clock(&self, at: Timestamp) -> Timestamp {
+    pub(in crate::control) fn on_current_clock(&self, at: Timestamp) -> Timestamp {
         self.clock_jumps.on_current_clock(at)
     }
 
     /// Returns [`Task::watched_until`] as the current clock would show it.
-    pub(super) fn watched_until(&self, task: &Task) -> Option<Timestamp> {
+    pub(in crate::control) fn watched_until(&self, task: &Task) -> Option<Timestamp> {
         let (since, until) = (task.watched_since?, task.watched_until()?);
         Some(self.on_current_clock(since).plus_millis(until.millis_since(since)))
     }
 
     /// Returns [`LaunchDelay::until`] as the current clock would show it.
-    pub(super) fn delayed_until(&self, delay: LaunchDelay) -> Timestamp {
+    pub(in crate::control) fn delayed_until(&self, delay: LaunchDelay) -> Timestamp {
         self.on_current_clock(delay.since).plus_millis(delay.millis)
     }
 
     /// Whether new tasks of the app may find free resources only when old ones have ended.
-    pub(super) fn lacks_resources(&self, app: &App) -> bool {
+    pub(in crate::control) fn lacks_resources(&self, app: &App) -> bool {
         let agents = self.state.agents.values().map(|agent| &*agent.info);
         self.found_no_resources && !exceeds_agents(app, agents)
     }
 
     /// Returns the number of tasks that `apply` would accept now.
-    pub(super) fn max_placements(&self) -> u32 {
+    pub(in crate::control) fn max_placements(&self) -> u32 {
         self.entry.map_or(0, |entry| self.state.allowed_placements(entry).count)
     }
 
     /// Returns how many instances of the current definition should have a task: those that have not finished.
-    pub(super) fn unfinished_instances(&self, app: &App) -> u32 {
+    pub(in crate::control) fn unfinished_instances(&self, app: &App) -> u32 {
         self.entry.map_or(app.instances, |entry| entry.unfinished_instances())
     }
 
     /// Whether the step of a deployment cannot be complete because of `restart`: tasks have yet to succeed, or one has failed for
     /// good and stopped it.
-    pub(super) fn awaits_exits(&self, deployment: &Deployment) -> bool {
+    pub(in crate::control) fn awaits_exits(&self, deployment: &Deployment) -> bool {
         self.entry.is_some_and(|entry| {
             entry.awaits_completion() || deployment.is_stopped() && entry.finished().failed > 0
         })
     }
 
     /// Returns the number of settled tasks that are up to date.
-    pub(super) fn settled_current(&self) -> usize {
+    pub(in crate::control) fn settled_current(&self) -> usize {
         self.settled.count - self.settled.outdated
     }
 
     /// Returns all tasks in order of their ids. This reads the settled ones too.
-    pub(super) fn all_tasks(&self) -> Vec<&'a Arc<Task>> {
+    pub(in crate::control) fn all_tasks(&self) -> Vec<&'a Arc<Task>> {
         if self.settled.count == 0 { self.unsettled.clone() } else { self.state.tasks_of(self.id).collect() }
     }
 }

@@ -15,13 +15,13 @@ use spec::wire::{LEADER_OVERLAP_MILLIS, RENEWALS_SINCE, RestartStage, TaskState}
 use state::feasibility::speaks;
 use state::{Condition, Goal, ImageCheck, KillReason, Presence, Task};
 
-use super::RECHECK_MILLIS;
-use super::actions::AppActions;
-use super::app_view::AppView;
+use crate::control::RECHECK_MILLIS;
+use crate::control::actions::AppActions;
+use crate::control::apps::app_view::AppView;
 
 /// Replaces running tasks that fail their health checks. Unreachable tasks are left out, since their health
 /// is unknown.
-pub(super) fn replace_unhealthy(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn replace_unhealthy(view: &AppView<'_>, actions: &mut AppActions) {
     let running = view
         .unsettled
         .iter()
@@ -38,7 +38,7 @@ fn is_failing(task: &Task) -> bool {
 /// Replaces overdue tasks, and sets the time at which the next one will be overdue. A task whose agent does not answer may have
 /// started, and an agent whose disk does not answer can neither start nor end the task. Such tasks get the full time again, and
 /// so do tasks whose agent was lost and is back. An init container may run for any time, and the full time begins again after it.
-pub(super) fn replace_overdue(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn replace_overdue(view: &AppView<'_>, actions: &mut AppActions) {
     let timeout = view.settings.launch_timeout_millis;
     for task in view.unsettled.iter().filter(|task| is_starting(task)) {
         // Nearly always, so the agent need not be looked up.
@@ -68,7 +68,7 @@ pub(super) fn replace_overdue(view: &AppView<'_>, actions: &mut AppActions) {
 }
 
 /// Replaces tasks that cannot restart in place because Docker stays down, unless they have nowhere else to go.
-pub(super) fn replace_stranded(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn replace_stranded(view: &AppView<'_>, actions: &mut AppActions) {
     /// Long enough for an upgrade of Docker.
     const PATIENCE_MILLIS: u64 = 60_000;
     let may_leave = |task: &Task| task.can_move() && !task.app.per_agent && view.state.agents.len() > 1;
@@ -97,7 +97,7 @@ fn is_starting(task: &Task) -> bool {
 /// An agent whose disk does not answer has received the tasks, and starts none before the disk answers. Then it may start the
 /// replaced tasks for a moment, until it handles the order to end them. At that time the agent gets new tasks again, so tasks
 /// of which a machine may have only a certain number stay as well.
-pub(super) fn replace_unconfirmed(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn replace_unconfirmed(view: &AppView<'_>, actions: &mut AppActions) {
     let may_be_twice = |strategy: UnreachableStrategy| {
         strategy != UnreachableStrategy::Disabled && strategy.stop_after_seconds().is_none()
     };
@@ -137,7 +137,7 @@ enum UnreachableStage {
 
 /// Marks unreachable tasks inactive or removes them when their time has come, and sets the time of the next
 /// one.
-pub(super) fn handle_unreachable(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn handle_unreachable(view: &AppView<'_>, actions: &mut AppActions) {
     for task in view.unsettled.iter().filter(|task| task.is_unreachable()) {
         let stopped_at = stopped_at(view, task);
         for (at, stage) in next_stages(view, task) {

@@ -13,10 +13,10 @@ const CACHES_MAX: usize = 16;
 
 /// The agents on which this leader has lately placed runs with each tree. They may have deleted it since.
 #[derive(Clone, Debug, Default)]
-pub(super) struct InputCaches(BTreeMap<TreeId, VecDeque<AgentId>>);
+pub(in crate::control) struct InputCaches(BTreeMap<TreeId, VecDeque<AgentId>>);
 
 impl InputCaches {
-    pub(super) fn note(&mut self, task: &Task) {
+    pub(in crate::control) fn note(&mut self, task: &Task) {
         for tree in task.app.trees() {
             if self.0.len() >= TREES_MAX && !self.0.contains_key(&tree) {
                 self.0.clear();
@@ -30,7 +30,7 @@ impl InputCaches {
     }
 
     /// Returns the agents with a large part of a run's input, and how many bytes they have.
-    pub(super) fn agents_for(&self, state: &State, run: &Run) -> Vec<(AgentId, u64)> {
+    pub(in crate::control) fn agents_for(&self, state: &State, run: &Run) -> Vec<(AgentId, u64)> {
         // An array's next index is known only once it is placed.
         let has_checkpoint = run.job.checkpoint.is_some() && run.info.array.is_none();
         let checkpoint = has_checkpoint.then(|| state.checkpoint_for(&run.task_id(0))).flatten();

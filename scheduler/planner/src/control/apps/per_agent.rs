@@ -17,9 +17,9 @@ use state::{
     healthy_tasks_left_by_strategy,
 };
 
-use super::actions::AppActions;
 use super::app_view::AppView;
-use super::{RECHECK_MILLIS, releases};
+use crate::control::actions::AppActions;
+use crate::control::{RECHECK_MILLIS, apps::releases};
 
 /// Time after which an agent is checked again that has no room for a new task in place of its old one.
 const MISFIT_RETRY_MILLIS: u64 = 10_000;
@@ -44,7 +44,7 @@ struct AgentProgress<'a> {
 }
 
 /// Decides what an app needs whose tasks are started from the definition `app`.
-pub(super) fn decide(view: &AppView<'_>, entry: &AppEntry, app: &App, actions: &mut AppActions) {
+pub(in crate::control) fn decide(view: &AppView<'_>, entry: &AppEntry, app: &App, actions: &mut AppActions) {
     let (replaces, restart) = match view.phase {
         AppPhase::Paused(deployment) if releases::revert(view, &entry.app, deployment, actions) => return,
         AppPhase::Paused(_) => (false, None),

@@ -18,11 +18,11 @@ const ROW_MILLIS: u64 = 10 * MINUTE_MILLIS;
 const DOUBLINGS_MAX: u32 = 5;
 /// Maximum number of agents that are remembered for an app: those of the latest failures. Placement always ranks
 /// more agents than this.
-pub(super) const AGENTS_MAX: usize = 8;
+pub(in crate::control) const AGENTS_MAX: usize = 8;
 
 /// The agents on which tasks have failed, by app. The agent of the oldest failure comes first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct FailedAgents(BTreeMap<AppId, Vec<Failures>>);
+pub(in crate::control) struct FailedAgents(BTreeMap<AppId, Vec<Failures>>);
 
 /// The failures in a row of an app on an agent. A failure counts if its task was placed after the last one that counts: tasks
 /// that fail together, for example because the machine has lost its power, are one failure.
@@ -58,7 +58,7 @@ impl Failures {
 
 impl FailedAgents {
     /// Records the failures of an applied entry.
-    pub(super) fn on_event(&mut self, event: &Event, now: Timestamp) {
+    pub(in crate::control) fn on_event(&mut self, event: &Event, now: Timestamp) {
         match event {
             Event::AppGone { id } => drop(self.0.remove(id)),
             Event::TaskKill { task, reason: KillReason::Unhealthy | KillReason::Overdue } => {
@@ -91,7 +91,7 @@ impl FailedAgents {
     }
 
     /// Returns the agents on which tasks of an app have failed recently.
-    pub(super) fn of(&self, state: &State, entry: &AppEntry, now: Timestamp) -> Vec<FailedAgent> {
+    pub(in crate::control) fn of(&self, state: &State, entry: &AppEntry, now: Timestamp) -> Vec<FailedAgent> {
         let recorded = || self.0.get(&entry.app.id).into_iter().flatten();
         let latest = entry.last_failure().filter(|latest| recorded().all(|it| it.agent != latest.agent));
         let latest = latest.map(|latest| Failures { agent: latest.agent.clone(), count: 1, at: latest.at });

@@ -11,9 +11,9 @@ use base::ids::TaskId;
 use spec::app::App;
 use state::{KillReason, Task};
 
-use super::actions::AppActions;
-use super::app_view::AppView;
-use super::{ControlSettings, migrate};
+use crate::control::actions::AppActions;
+use crate::control::apps::app_view::AppView;
+use crate::control::{ControlSettings, machines::migrate};
 
 /// Longest wait for the traffic of ingresses, since a WebSocket may never end. It is the default timeout of a request.
 const DRAIN_MILLIS_MAX: u64 = 30_000;
@@ -32,7 +32,7 @@ fn has_traffic(view: &AppView<'_>, task: &Task) -> bool {
 }
 
 /// Ends the tasks whose delay is over, and delays the end of others.
-pub(super) fn delay_kills(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn delay_kills(view: &AppView<'_>, actions: &mut AppActions) {
     end_due(view, actions);
     let Some(entry) = view.entry.filter(|_| view.state.feature_level().since_0_3()) else {
         return;

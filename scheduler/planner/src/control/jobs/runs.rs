@@ -15,9 +15,11 @@ use spec::primitives::resources::Resources;
 use state::feasibility::Requirements;
 use state::{Event, JobCommand, JobEntry, MissedStarts, Run, State, StopReason, Task};
 
-use super::actions::{AppActions, CommandBuilder};
-use super::app_view::{AppView, ClockJumps};
-use super::{ControlSettings, RECHECK_MILLIS, arrays, failing_tasks, gangs, migrate};
+use crate::control::actions::{AppActions, CommandBuilder};
+use crate::control::apps::app_view::{AppView, ClockJumps};
+use crate::control::{
+    ControlSettings, RECHECK_MILLIS, jobs::arrays, jobs::gangs, machines::migrate, tasks::failing_tasks,
+};
 use crate::placement::{PlacementReason, Priority, RunReasons};
 use crate::queue::{LineShape, PlacementQueue, QueueArrival};
 
@@ -46,7 +48,7 @@ pub struct RunQueue {
     followers: BTreeSet<RunId>,
     /// For each run, those that wait for its start or its end.
     awaiting: BTreeMap<RunId, BTreeSet<RunId>>,
-    pub(super) inputs: super::inputs::InputCaches,
+    pub(in crate::control) inputs: crate::control::jobs::inputs::InputCaches,
     timers: BTreeSet<(Timestamp, JobItem)>,
     timer_of: BTreeMap<JobItem, Timestamp>,
     /// Runs that no agent could take when they were last tried, and why.
@@ -59,7 +61,7 @@ pub struct RunQueue {
 
 impl RunQueue {
     /// Marks every job and run to be examined.
-    pub(super) fn mark_all_dirty(&mut self, state: &State) {
+    pub(in crate::control) fn mark_all_dirty(&mut self, state: &State) {
         self.timers.clear();
         self.timer_of.clear();
         self.awaiting.clear();
@@ -73,17 +75,17 @@ impl RunQueue {
     }
 
     /// Whether all runs were examined since the election. Until then the first in the queue may be missing from it.
-    pub(super) fn knows_all(&self) -> bool {
+    pub(in crate::control) fn knows_all(&self) -> bool {
         self.unexamined_count == 0
     }
 
     /// Records that a run with roles lacks places.
-    pub(super) fn lack_places(&mut self, run: &RunId, now: Timestamp) {
+    pub(in crate::control) fn lack_places(&mut self, run: &RunId, now: Timestamp) {
         self.lacking_since.entry(run.clone()).or_insert(now);
     }
 
     /// Returns since when a run with roles lacks places.
-    pub(super) fn lacking_since(&self, run: &RunId) -> Option<Timestamp> {
+    pub(in crate::control) fn lacking_since(&self, run: &RunId) -> Option<Timestamp> {
         self.lacking_since.get(run).copied()
     }
 
@@ -94,17 +96,17 @@ impl RunQueue {
     }
 
     /// Records why a run waits for an agent.
-    pub(super) fn wait(&mut self, run: &RunId, reason: Arc<PlacementReason>) {
+    pub(in crate::control) fn wait(&mut self, run: &RunId, reason: Arc<PlacementReason>) {
         self.waiting.insert(run.clone(), reason);
     }
 
     /// Has a run examined again for which a command is proposed, in case that it is refused.
-    pub(super) fn confirm(&mut self, run: &RunId, now: Timestamp) {
+    pub(in crate::control) fn confirm(&mut self, run: &RunId, now: Timestamp) {
         self.examine_at(run, now.plus_millis(RECHECK_MILLIS));
     }
 
     /// Has a run examined at that time, and not before unless something changes.
-    pub(super) fn examine_at(&mut self, run: &RunId, at: Timestamp) {
+    pub(in crate::control) fn examine_at(&mut self, run: &RunId, at: Timestamp) {
         self.set_timer(JobItem::Run(run.clone()), Some(at));
     }
 
@@ -114,7 +116,7 @@ impl RunQueue {
     }
 
     /// Marks the jobs and runs to be examined that an event concerns.
-    pub(super) fn on_event(&mut self, event: &Event) {
+    pub(in crate::control) fn on_event(&mut self, event: &Event) {
         match event {
             Event::JobChanged { id } => self.examine(JobItem::Job(id.clone())),
             Event::RunChanged { run } => {
@@ -201,18 +203,18 @@ impl RunQueue {
 
 /// What a job or a run needs now.
 #[derive(Debug, Default)]
-pub(super) struct RunActions {
-    pub(super) command: Option<JobCommand>,
+pub(in crate::control) struct RunActions {
+    pub(in crate::control) command: Option<JobCommand>,
     /// What its tasks need.
     of_tasks: AppActions,
     /// Whether the run waits for an agent.
-    pub(super) is_waiting: bool,
+    pub(in crate::control) is_waiting: bool,
     /// Why the run waits although there may be agents.
-    pub(super) wait: Option<Arc<PlacementReason>>,
+    pub(in crate::control) wait: Option<Arc<PlacementReason>>,
     /// Whether a limit of its group keeps the run from its start, and not the agents.
     is_over_limit: bool,
     /// Time at which it needs action even if nothing changes.
-    pub(super) due: Option<Timestamp>,
+    pub(in crate::control) due: Option<Timestamp>,
 }
 
 impl RunActions {
@@ -222,23 +224,23 @@ impl RunActions {
 }
 
 /// What the examination of a run depends on.
-pub(super) struct RunExaminer<'a> {
-    pub(super) state: &'a State,
-    pub(super) term_began: Timestamp,
-    pub(super) clock_jumps: ClockJumps,
-    pub(super) now: Timestamp,
-    pub(super) settings: &'a ControlSettings,
+pub(in crate::control) struct RunExaminer<'a> {
+    pub(in crate::control) state: &'a State,
+    pub(in crate::control) term_began: Timestamp,
+    pub(in crate::control) clock_jumps: ClockJumps,
+    pub(in crate::control) now: Timestamp,
+    pub(in crate::control) settings: &'a ControlSettings,
 }
 
 impl RunExaminer<'_> {
     /// Returns what a run needs now.
-    pub(super) fn examine(&self, run: &Run) -> RunActions {
+    pub(in crate::control) fn examine(&self, run: &Run) -> RunActions {
         examine_run(self.state, run, self.term_began, self.clock_jumps, self.now, self.settings)
     }
 }
 
 /// Examines the jobs and runs that are due, and adds the commands for them. Runs that need an agent join `waiting`.
-pub(super) fn examine_due(
+pub(in crate::control) fn examine_due(
     examiner: &RunExaminer<'_>,
     queue: &mut RunQueue,
     waiting: &mut PlacementQueue,
@@ -408,7 +410,7 @@ fn examine_run(
 }
 
 /// Returns the time after its start at which a run is told to stop at the latest, if it has a limit.
-pub(super) fn limit_millis(run: &Run) -> Option<u64> {
+pub(in crate::control) fn limit_millis(run: &Run) -> Option<u64> {
     let of_roles = run.job.roles.iter().filter_map(|role| role.notice);
     let notice = of_roles.chain(run.job.run.notice).map(|notice| notice.seconds).max().unwrap_or(0);
     Some((u64::from(run.job.run.max_run_seconds?) + u64::from(notice)) * 1000)

@@ -3,12 +3,12 @@
 use base::ids::TaskId;
 use state::{ActionKind, AppPhase, KillReason, Task};
 
-use super::actions::AppActions;
 use super::app_view::AppView;
-use super::{RECHECK_MILLIS, kill_selection};
+use crate::control::actions::AppActions;
+use crate::control::{RECHECK_MILLIS, tasks::kill_selection};
 
 /// Takes back the stops that the majority cannot spare now.
-pub(super) fn keep_majority(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn keep_majority(view: &AppView<'_>, actions: &mut AppActions) {
     let Some(app) = view.app.filter(|app| app.members) else { return };
     let (mut stopped, mut must_wait) = (Vec::new(), false);
     let mut may_stop = |(id, reason): &(TaskId, KillReason)| {

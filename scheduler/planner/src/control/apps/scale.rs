@@ -7,12 +7,12 @@ use mutants::Mutant;
 use spec::app::App;
 use state::{Condition, Deployment, Goal, KillReason, Task};
 
-use super::actions::AppActions;
 use super::app_view::AppView;
-use super::{kill_selection, migrate};
+use crate::control::actions::AppActions;
+use crate::control::{machines::migrate, tasks::kill_selection};
 
 /// Starts missing tasks and ends surplus ones of an app without a deployment.
-pub(super) fn maintain(view: &AppView<'_>, app: &Arc<App>, actions: &mut AppActions) {
+pub(in crate::control) fn maintain(view: &AppView<'_>, app: &Arc<App>, actions: &mut AppActions) {
     if view.entry.is_some_and(|entry| entry.task_summary.migrating > 0) {
         return migrate::migrate_tasks(view, app, actions);
     }
@@ -28,7 +28,12 @@ pub(super) fn maintain(view: &AppView<'_>, app: &Arc<App>, actions: &mut AppActi
 /// - Missing tasks start also while a surplus task takes long to end, for example because Docker hangs on its machine. If
 ///   `upgradeStrategy` allows no more than `instances`, the surplus task counts as one of them until then.
 /// - Tasks that have to move to other agents move meanwhile, since another app may hold the deployment up for long.
-pub(super) fn scale(view: &AppView<'_>, app: &Arc<App>, deployment: &Deployment, actions: &mut AppActions) {
+pub(in crate::control) fn scale(
+    view: &AppView<'_>,
+    app: &Arc<App>,
+    deployment: &Deployment,
+    actions: &mut AppActions,
+) {
     let filled = filled_instances(view);
     let is_migrating = view.entry.is_some_and(|entry| entry.task_summary.migrating > 0);
     let is_migrating = is_migrating && deployment.kill.is_empty();
@@ -55,7 +60,7 @@ pub(super) fn scale(view: &AppView<'_>, app: &Arc<App>, deployment: &Deployment,
 
 /// Ends every task of an app that is removed or has a `StopApplication`. Complete when no active task is
 /// left.
-pub(super) fn remove_tasks(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn remove_tasks(view: &AppView<'_>, actions: &mut AppActions) {
     if mutants::is_enabled(Mutant::KeepRemoved) {
         return;
     }

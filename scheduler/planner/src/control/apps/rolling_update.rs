@@ -23,13 +23,13 @@ use mutants::Mutant;
 use spec::app::{App, DeclaredPort, HostPort};
 use state::{AppEntry, Condition, Deployment, Goal, KillReason, Task};
 
-use super::actions::AppActions;
 use super::app_view::AppView;
-use super::kill_selection::{self, remains};
 use super::releases;
+use crate::control::actions::AppActions;
+use crate::control::tasks::kill_selection::{self, remains};
 
 /// Decides the next actions of a rolling replacement. New tasks that are still watched do not count as ready.
-pub(super) fn replace_tasks(
+pub(in crate::control) fn replace_tasks(
     view: &AppView<'_>,
     app: &Arc<App>,
     deployment: &Deployment,

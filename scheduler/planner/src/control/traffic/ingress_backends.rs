@@ -17,7 +17,7 @@ pub struct IngressBackends {
 
 impl IngressBackends {
     /// Whether an ingress may have traffic for a task.
-    pub(super) fn uses(&self, state: &State, task: &Task) -> bool {
+    pub(in crate::control) fn uses(&self, state: &State, task: &Task) -> bool {
         let has_task = |backends: &BTreeSet<SocketAddr>| {
             let Some(agent) = state.agents.get(&task.agent) else { return false };
             let has_any_port =

@@ -27,11 +27,11 @@ use state::agent_condition::AgentConditions;
 use state::feasibility::Requirements;
 use state::{ActionKind, AppEntry, AppPhase, Command, CommandEntry, KillReason, State, Task, task_id_range};
 
-use super::actions::{AppActions, DEMANDS_MAX};
 use super::app_view::AppView;
-use super::leader_memory::LeaderMemory;
-use super::lost_places::{RESOURCES_KEPT_MAX, RESOURCES_KEPT_MILLIS, reserved_for};
-use super::{RECHECK_MILLIS, kill_selection};
+use crate::control::actions::{AppActions, DEMANDS_MAX};
+use crate::control::leader_memory::LeaderMemory;
+use crate::control::tasks::lost_places::{RESOURCES_KEPT_MAX, RESOURCES_KEPT_MILLIS, reserved_for};
+use crate::control::{RECHECK_MILLIS, tasks::kill_selection};
 use crate::placement::{
     self, Demand, DemandKind, PlacementReason, PlanOptions, PrePullWait, Priority, Reservation, ReservedPart,
     TaskDemand, placement_failure_reason,
@@ -177,7 +177,7 @@ fn truncated(reason: &impl ToString) -> String {
 /// Keeps old tasks that serve and would end before their successors have started, until the agents of the successors have the
 /// image. Tasks of drained agents also stay until their successors fit on other agents. At earlier feature levels no task is
 /// kept, since the masters could not stop the deployment if the image cannot be pulled.
-pub(super) fn hold_kills(view: &AppView<'_>, actions: &mut AppActions) {
+pub(in crate::control) fn hold_kills(view: &AppView<'_>, actions: &mut AppActions) {
     let entry = view.entry.filter(|_| view.state.feature_level().since_0_3());
     let Some(entry) = entry.filter(|_| !actions.decommission.is_empty()) else { return };
     let app = view.state.allowed_placements(entry).definition;
@@ -286,18 +286,23 @@ pub struct Successors {
 
 impl Successors {
     /// Returns the successors by app.
-    pub(super) fn by_app(&self) -> OrdMap<AppId, Arc<AppSuccessors>> {
+    pub(in crate::control) fn by_app(&self) -> OrdMap<AppId, Arc<AppSuccessors>> {
         self.by_app.clone()
     }
 
     /// Whether agents have to be chosen for as many apps as in one call of placement.
-    pub(super) fn is_full(&self) -> bool {
+    pub(in crate::control) fn is_full(&self) -> bool {
         self.to_plan.len() >= DEMANDS_MAX
     }
 
     /// Records which old tasks of an app stay for now. While new ones are placed beside them, no agents are chosen.
     /// Successors are forgotten when no old task waits for them and none has to be placed.
-    pub(super) fn record(&mut self, view: &AppView<'_>, actions: &AppActions, are_placed_now: bool) {
+    pub(in crate::control) fn record(
+        &mut self,
+        view: &AppView<'_>,
+        actions: &AppActions,
+        are_placed_now: bool,
+    ) {
         if let Some(demand) = actions.successors.clone().filter(|_| !are_placed_now) {
             self.to_plan.push((demand, actions.held.clone()));
         }
@@ -319,13 +324,13 @@ impl Successors {
     }
 
     /// Whether successors wait for an agent that can take them.
-    pub(super) fn has_blocked(&self) -> bool {
+    pub(in crate::control) fn has_blocked(&self) -> bool {
         self.by_app.values().any(|successors| successors.is_blocked)
     }
 
     /// Has agents looked for again for successors that no agent could take, because one may do so now. Returns their
     /// apps, which have to be examined for that.
-    pub(super) fn unblock(&mut self) -> Vec<AppId> {
+    pub(in crate::control) fn unblock(&mut self) -> Vec<AppId> {
         let blocked = self.by_app.iter().filter(|(_, successors)| successors.is_blocked);
         let apps: Vec<AppId> = blocked.map(|(app, _)| app.clone()).collect();
         for app in &apps {
@@ -342,7 +347,11 @@ impl Successors {
     }
 
     /// Returns the agents that have the image of these tasks or pull it, by app.
-    pub(super) fn pre_pulled(&self, state: &State, demands: &[TaskDemand]) -> Vec<(AppId, Vec<AgentId>)> {
+    pub(in crate::control) fn pre_pulled(
+        &self,
+        state: &State,
+        demands: &[TaskDemand],
+    ) -> Vec<(AppId, Vec<AgentId>)> {
         let places =
             |demand: &TaskDemand| Some((demand.app.id.clone(), self.of(&demand.app)?.free_places(state)));
         demands.iter().filter_map(places).collect()
@@ -350,7 +359,7 @@ impl Successors {
 
     /// Returns the resources that were found for successors of tasks on drained agents, and that these have not taken yet. An
     /// old task may take long to end, so the resources are not kept for ever.
-    pub(super) fn kept_resources(&self, state: &State, now: Timestamp) -> Vec<Reservation> {
+    pub(in crate::control) fn kept_resources(&self, state: &State, now: Timestamp) -> Vec<Reservation> {
         let is_kept = |successors: &&Arc<AppSuccessors>| {
             let is_recent = now.millis_since(successors.planned_at) < RESOURCES_KEPT_MILLIS;
             successors.is_drain && successors.could_start && is_recent
@@ -368,7 +377,7 @@ impl Successors {
     }
 
     /// Returns what old tasks wait for, by app.
-    pub(super) fn waits(&self) -> impl Iterator<Item = (&AppId, PrePullWait)> {
+    pub(in crate::control) fn waits(&self) -> impl Iterator<Item = (&AppId, PrePullWait)> {
         let unfinished = self.by_app.iter().filter(|(_, successors)| !successors.can_start());
         unfinished.map(|(app, successors)| (app, successors.wait()))
     }
@@ -377,7 +386,12 @@ impl Successors {
 /// Chooses agents for successors as if the old tasks had ended, and requests the image from them. Agents that pull the image
 /// already are chosen again if the tasks fit there. `commands` are those of this pass: the tasks that they place have their
 /// resources already.
-pub(super) fn plan(state: &State, memory: &mut LeaderMemory, commands: &[Command], options: PlanOptions<'_>) {
+pub(in crate::control) fn plan(
+    state: &State,
+    memory: &mut LeaderMemory,
+    commands: &[Command],
+    options: PlanOptions<'_>,
+) {
     let to_plan = std::mem::take(&mut memory.successors.to_plan);
     if to_plan.is_empty() {
         return;

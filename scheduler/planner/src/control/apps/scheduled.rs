@@ -4,12 +4,12 @@ use base::time::Timestamp;
 use spec::app::App;
 use state::{AppEntry, AppPhase, Command, Goal, KillReason};
 
-use super::actions::AppActions;
 use super::app_view::AppView;
 use super::releases;
+use crate::control::actions::AppActions;
 
 /// `app` is the definition from which tasks start now. Times that have passed without a leader lead to one run.
-pub(super) fn decide(view: &AppView<'_>, entry: &AppEntry, app: &App, actions: &mut AppActions) {
+pub(in crate::control) fn decide(view: &AppView<'_>, entry: &AppEntry, app: &App, actions: &mut AppActions) {
     if let AppPhase::Paused(deployment) = view.phase
         && releases::revert(view, &entry.app, deployment, actions)
     {

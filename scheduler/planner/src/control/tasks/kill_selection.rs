@@ -9,17 +9,17 @@ use spec::app::{App, KillSelection, Operator};
 use state::feasibility::field_value;
 use state::{Condition, Goal, KillReason, State, Task};
 
-use super::actions::AppActions;
-use super::app_view::AppView;
+use crate::control::actions::AppActions;
+use crate::control::apps::app_view::AppView;
 
 /// Whether a task that another one replaces remains to be ended: it is neither ending nor inactive.
-pub(super) fn remains(task: &Task) -> bool {
+pub(in crate::control) fn remains(task: &Task) -> bool {
     let is_gone = matches!(task.condition, Condition::Killing | Condition::UnreachableInactive);
     task.goal == Goal::Running && !is_gone
 }
 
 /// Ends `count` of the tasks for which `may_end` is true.
-pub(super) fn end_surplus(
+pub(in crate::control) fn end_surplus(
     view: &AppView<'_>,
     app: &App,
     may_end: impl Fn(&Task) -> bool,
@@ -93,7 +93,7 @@ fn kill_order(app: &App, task: &Task, is_silent: bool) -> (bool, u8, u64, Revers
 /// Returns the sort key of a task that a new one replaces. Tasks that do not count for `minimumHealthCapacity` end first: unhealthy
 /// ones, then new ones that are watched, also if they have to move. Then come those whose agents do not answer, which may still
 /// serve, and those that are not available. The primary is last. The `killSelection` is that of `app`.
-pub(super) fn replacement_order(view: &AppView<'_>, app: &App, task: &Task) -> impl Ord + use<> {
+pub(in crate::control) fn replacement_order(view: &AppView<'_>, app: &App, task: &Task) -> impl Ord + use<> {
     let is_old = view.app.is_none_or(|current| task.is_outdated(current));
     let is_silent = view.is_silent(task);
     let counts = task.is_healthy() && (is_old || task.watched_since.is_none());

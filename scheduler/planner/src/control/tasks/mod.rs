@@ -1,0 +1,8 @@
+//! Chooses the tasks to end, and has missing ones placed.
+
+pub(super) mod failing_tasks;
+#[doc(hidden)]
+pub mod kill_selection;
+pub(super) mod lost_places;
+pub(super) mod place_tasks;
+pub(super) mod turns;
