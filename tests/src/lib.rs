@@ -48,9 +48,14 @@ impl TestImage {
                 "no Docker Engine answers ({why}): run the tests with `cargo xtask test`, which starts one"
             );
         }
-        let image = format!("gantry-test/{name}-{}:latest", std::process::id());
-        docker::create_image_with(&image, &programs_dir()?.join(program), instructions)?;
-        Ok(Self(image))
+        let image = Self::named(name);
+        docker::create_image_with(&image.0, &programs_dir()?.join(program), instructions)?;
+        Ok(image)
+    }
+
+    /// Returns an image that the test has yet to build, with a name that no other run of the test has.
+    pub fn named(name: &str) -> Self {
+        Self(format!("gantry-test/{name}-{}:latest", std::process::id()))
     }
 }
 

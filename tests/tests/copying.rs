@@ -13,7 +13,7 @@ use serde_json::json;
 #[test]
 fn files_go_into_and_out_of_containers_without_tar_with_the_rights_of_their_users() -> anyhow::Result<()> {
     let programs = ["sh", "sleep", "chmod"].map(|name| docker::which(name).context(name));
-    let image = TestImage(format!("gantry-test/copying-{}:latest", std::process::id()));
+    let image = TestImage::named("copying");
     docker::create_image_of_programs(
         &image.0,
         &programs.into_iter().collect::<anyhow::Result<Vec<PathBuf>>>()?,

@@ -19,7 +19,7 @@ fn nginx_image() -> anyhow::Result<TestImage> {
     packages::ensure_unpacked("nginx", &folder, &nginx)?;
     let tools = ["sh", "tail", "touch"].map(|tool| docker::which(tool).context(tool));
     let programs: Vec<PathBuf> = tools.into_iter().chain([Ok(nginx)]).collect::<anyhow::Result<_>>()?;
-    let image = TestImage(format!("gantry-test/pod-{}:latest", std::process::id()));
+    let image = TestImage::named("pod");
     docker::create_image_of_programs(&image.0, &programs)?;
     Ok(image)
 }

@@ -100,13 +100,13 @@ fn runs_have_the_user_of_their_token_or_group_and_are_listed_and_charged() -> an
 
 #[test]
 fn an_interactive_run_has_a_terminal_and_ends_with_its_command() -> anyhow::Result<()> {
-    const IMAGE: &str = "gantry-test-interactive";
+    let image = gantry_tests::TestImage::named("interactive");
     docker::create_image_of_programs(
-        IMAGE,
+        &image.0,
         &["/bin/sh", "/bin/cat", "/bin/sleep", "/usr/bin/id"].map(Into::into),
     )?;
     let lab = Lab::start("auto")?;
-    for options in [String::new(), format!(" --image={IMAGE}")] {
+    for options in [String::new(), format!(" --image={}", image.0)] {
         let line = format!(
             "run --tty --user=4321{options} -- test -t 0 && read word && echo $word by $(id -u); exit 7"
         );

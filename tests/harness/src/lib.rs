@@ -22,13 +22,13 @@ pub use clusters::dev_cluster::{DevCluster, DevOptions, DevSetup, remove_dev_clu
 pub use clusters::process_cluster::{ProcessCluster, TASK_PORTS};
 pub use clusters::s3::S3Server;
 pub use clusters::s3_proxy;
-pub use host::daemon::{
-    Daemon, MasterAddresses, add_agent_args, add_master_args, free_address, join_addresses,
-};
+pub use host::claim::Claim;
+pub use host::daemon::{Daemon, MasterAddresses, add_agent_args, add_master_args, join_addresses};
 pub use host::engine_relay::{EngineRelay, RelayMode};
 pub use host::last_release::last_release;
 pub use host::loop_disk::LoopDisk;
 pub use host::net_namespace::NetNamespace;
+pub use host::ports::{ClaimedPorts, free_address};
 pub use host::small_disk::SmallDisk;
 pub use host::virtual_machine::{MachineOptions, VirtualMachine};
 pub use host::wireguard_go::WireguardGo;

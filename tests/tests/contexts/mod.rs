@@ -107,7 +107,7 @@ fn a_flag_comes_before_a_variable_a_compose_file_and_the_current_context() -> an
 #[test]
 fn a_group_token_reaches_the_loopback_of_its_container_and_the_ui() -> anyhow::Result<()> {
     packages::ensure_programs(&[("busybox", "busybox-static"), ("curl", "curl")])?;
-    let image = TestImage(format!("gantry-test/forward-{}:latest", std::process::id()));
+    let image = TestImage::named("forward");
     docker::create_image(&image.0, &docker::which("busybox").context("no busybox")?)?;
     let mut setup = DevSetup::new("docker")?;
     let cluster = start(&mut setup)?;
@@ -211,7 +211,7 @@ fn rebalance_restarts_only_the_apps_that_gain_and_keep_serving() -> anyhow::Resu
 fn rebalance_keeps_the_image_although_its_tag_has_moved() -> anyhow::Result<()> {
     packages::ensure_programs(&[("busybox", "busybox-static")])?;
     let busybox = docker::which("busybox").context("no busybox")?;
-    let image = TestImage(format!("gantry-test/rebalance-{}:latest", std::process::id()));
+    let image = TestImage::named("rebalance");
     let build = |name: &str| docker::create_image_with(&image.0, &busybox, &[format!("ENV BUILD={name}")]);
     build("old")?;
     let mut setup = DevSetup::new("docker")?;

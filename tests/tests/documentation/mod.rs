@@ -14,7 +14,7 @@ use devtools::suites::{DOCUMENTED_PROGRAMS, INSTALLED_FOLDER};
 use gantry_tests::TestImage;
 use harness::cargo::{output_of, root};
 use harness::packages::ensure_programs;
-use harness::{DevCluster, DevOptions, free_address, programs_dir};
+use harness::{ClaimedPorts, DevCluster, DevOptions, free_address, programs_dir};
 
 use code_blocks::code_blocks;
 use script::{Addresses, script};
@@ -23,8 +23,8 @@ use script::{Addresses, script};
 const PAGES_AT_ONCE: usize = 6;
 /// Time for all commands of a page.
 const SECONDS_MAX: &str = "300";
-/// Host ports that the pages share out among their tasks. The kernel gives higher ones to outgoing connections.
-const PORTS: std::ops::Range<u16> = 31_000..32_768;
+/// Number of host ports for the tasks of a page.
+const PORTS_OF_PAGE: u16 = 60;
 
 /// Returns the names of all documents with their texts.
 fn documents() -> anyhow::Result<Vec<(String, String)>> {
@@ -91,14 +91,12 @@ fn the_commands_of_the_documentation_run() -> anyhow::Result<()> {
         pages.retain(|(name, _)| name == "README.md");
         ensure!(pages.len() == 1 && Path::new(&folder).join("clusterctl").is_file(), "nothing to run");
     }
-    let share = PORTS.len() / pages.len();
-    let ranges = PORTS.step_by(share).map(|first| format!("{first}-{}", usize::from(first) + share - 1));
-    let (queue, faults) = (Mutex::new(pages.iter().zip(ranges)), Mutex::new(Vec::new()));
+    let (queue, faults) = (Mutex::new(pages.iter()), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..PAGES_AT_ONCE {
             scope.spawn(|| {
-                while let Some(((name, text), ports)) = { queue.lock().unwrap().next() } {
-                    let result = run_page(name, text, ports, &images);
+                while let Some((name, text)) = { queue.lock().unwrap().next() } {
+                    let result = run_page(name, text, &images);
                     faults.lock().unwrap().extend(result.err().map(|fault| format!("{name}: {fault:#}")));
                 }
             });
@@ -119,9 +117,15 @@ fn the_commands_for_several_machines_build_a_cluster() -> anyhow::Result<()> {
 }
 
 /// Runs the blocks of a page. `images` are pairs of an image in the documents and the one that takes its place.
-fn run_page(name: &str, text: &str, ports: String, images: &[(&str, &str)]) -> anyhow::Result<()> {
+fn run_page(name: &str, text: &str, images: &[(&str, &str)]) -> anyhow::Result<()> {
     let (programs, scratch) = (programs_dir()?, tempfile::tempdir()?);
-    let at = Addresses { http: free_address()?, rpc: free_address()?, dns: free_address()?, ports };
+    let ports = ClaimedPorts::for_tasks(PORTS_OF_PAGE)?;
+    let at = Addresses {
+        http: free_address()?,
+        rpc: free_address()?,
+        dns: free_address()?,
+        ports: ports.to_string(),
+    };
     let script = script(name, text, &at, scratch.path(), &programs, images);
     // Pages that start no cluster use this one.
     let options = DevOptions {

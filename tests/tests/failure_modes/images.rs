@@ -60,8 +60,7 @@ fn only_task(cluster: &DevCluster, not: &str) -> anyhow::Result<(String, Value)>
 fn replacements_and_rollbacks_run_the_image_that_their_version_ran() -> anyhow::Result<()> {
     let [good, broken, newer] = [("good", "sleep"), ("broken", "exit 1"), ("newer", "pause 1 sleep")];
     let [good, broken, newer] = [good, broken, newer].map(|(name, action)| build(name, action, None));
-    let (good, broken, newer, tag) =
-        (good?, broken?, newer?, TestImage(format!("gantry-test/shop-{}:latest", std::process::id())));
+    let (good, broken, newer, tag) = (good?, broken?, newer?, TestImage::named("shop"));
     let good_id = push(&good, &tag)?;
     let mut setup = DevSetup::new("docker")?;
     let cluster = setup.start()?;
@@ -114,7 +113,7 @@ fn an_image_that_fails_its_check_stops_a_release_if_the_old_one_passed_and_is_a_
 -> anyhow::Result<()> {
     let (sick, healthy) =
         (build("sick", "sleep", Some("/actor exit 1"))?, build("healthy", "sleep", Some("/actor exit 0"))?);
-    let tag = TestImage(format!("gantry-test/checked-{}:latest", std::process::id()));
+    let tag = TestImage::named("checked");
     push(&sick, &tag)?;
     let mut setup = DevSetup::new("docker")?;
     let cluster = setup.start()?;
@@ -183,8 +182,7 @@ fn an_image_for_another_architecture_is_not_pushed_but_built_again_and_its_crash
 -> anyhow::Result<()> {
     let mut setup = DevSetup::new("docker")?;
     let cluster = setup.start()?;
-    let (image, dir) =
-        (TestImage(format!("gantry-test/foreign-{}:latest", std::process::id())), setup.dir.path());
+    let (image, dir) = (TestImage::named("foreign"), setup.dir.path());
     load_foreign(&image, dir)?;
     let write = |name: &str, document: Value| {
         std::fs::write(dir.join(name), document.to_string()).map(|()| dir.join(name).display().to_string())

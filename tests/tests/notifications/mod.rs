@@ -30,7 +30,7 @@ impl AlertCluster {
             let machine = cluster.start_machine(index)?;
             cluster.machines.push(machine);
             // The agents share the ports of this machine.
-            cluster.base.use_other_ports();
+            cluster.base.use_other_ports()?;
         }
         cluster.wait_for_agents(count)?;
         wait_for("the voters", || {

@@ -30,7 +30,7 @@ fn a_detached_array_is_collected_without_its_machine_and_within_its_budget() -> 
     let mut cluster = ProcessCluster::new()?;
     cluster.agent_args.push("--gc-disk-headroom=0".to_owned());
     let [_master, mut first] = cluster.start("process")?;
-    cluster.use_other_ports();
+    cluster.use_other_ports()?;
     let _second = cluster.agent("agent-2", "process")?;
     cluster.wait_for_agents(2)?;
     let run = |code, line: &str| expect(cluster.clusterctl(&words(line))?, cluster.dir.path(), code);
@@ -101,7 +101,7 @@ await never
 #[test]
 fn an_evicted_container_continues_from_its_last_complete_checkpoint() -> anyhow::Result<()> {
     let programs = ["sh", "sleep", "cat", "rm"].map(|name| docker::which(name).context(name));
-    let image = TestImage(format!("gantry-test/results-{}:latest", std::process::id()));
+    let image = TestImage::named("results");
     docker::create_image_of_programs(&image.0, &programs.into_iter().collect::<anyhow::Result<Vec<_>>>()?)?;
     let mut cluster = ProcessCluster::new()?;
     cluster.agent_args.extend(["--gc-disk-headroom=0", "--cpus=1"].map(str::to_owned));

@@ -103,7 +103,8 @@ fn suspend_in_freeze(cluster: &ProcessCluster, agent: &mut Daemon, pause: &str) 
 
 #[test]
 fn a_snapshot_is_of_one_instant_and_its_task_is_thawed_whatever_happens_to_the_agent() -> anyhow::Result<()> {
-    let image = "gantry-test-snapshots";
+    let image = gantry_tests::TestImage::named("snapshots");
+    let image = image.0.as_str();
     docker::create_image_of_programs(image, &["/bin/sh".into(), "/usr/bin/head".into()])?;
     let cluster = ProcessCluster::new()?;
     let [_master, mut agent] = cluster.start("auto")?;

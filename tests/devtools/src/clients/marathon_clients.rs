@@ -43,14 +43,10 @@ const PYTHON_CLIENTS: [PythonClient; 3] = [
     PythonClient { environment: &MARATHON, script: "deploy_tool.py", masters: 1 },
 ];
 
-/// First host port of the first cluster, below those that `clusterctl dev` uses, and the number of ports of each cluster.
-const FIRST_PORT: u16 = 30_000;
-const PORTS_PER_CLUSTER: u16 = 100;
-
 /// Runs all clients side by side, each against a cluster of its own. [`install`] has run.
 pub fn run(programs: &Path) -> anyhow::Result<()> {
-    let scripts = (1..).zip(&PYTHON_CLIENTS).map(|(number, client)| {
-        let run = move || run_script(programs, client, number);
+    let scripts = PYTHON_CLIENTS.iter().map(|client| {
+        let run = move || run_script(programs, client);
         Box::new(move || run().with_context(|| format!("tests/clients/{}", client.script)))
             as ParallelPart<'_>
     });
@@ -65,22 +61,20 @@ pub fn install() -> anyhow::Result<()> {
     }))
 }
 
-/// Starts the cluster with this number and further arguments. Its tasks run as processes.
-fn start_cluster(programs: &Path, scratch: &Path, number: u16, more: &[&str]) -> anyhow::Result<DevCluster> {
-    let first = FIRST_PORT + number * PORTS_PER_CLUSTER;
-    let ports = format!("{first}-{}", first + PORTS_PER_CLUSTER - 1);
+/// Starts a cluster with further arguments. Its tasks run as processes.
+fn start_cluster(programs: &Path, scratch: &Path, more: &[&str]) -> anyhow::Result<DevCluster> {
     // The clients replace tasks again and again. With a short TTL the old ones end sooner.
-    let more = ["--ports", &ports, "--dns-ttl", "1"].iter().chain(more).map(|&arg| arg.to_owned()).collect();
+    let more = ["--dns-ttl", "1"].iter().chain(more).map(|&arg| arg.to_owned()).collect();
     DevCluster::start(programs, scratch, &DevOptions { runtime: "process", more, ..DevOptions::default() })
 }
 
 /// Runs the script of a client, and prints its output when it has ended.
-fn run_script(programs: &Path, client: &PythonClient, number: u16) -> anyhow::Result<()> {
+fn run_script(programs: &Path, client: &PythonClient) -> anyhow::Result<()> {
     let PythonClient { environment, script, masters } = client;
     let scratch = scratch_dir(&format!("{script}-run"))?;
     let names = free_address()?;
     let more = ["--masters", &masters.to_string(), "--mesos-dns-http", &names.to_string()];
-    let cluster = start_cluster(programs, &scratch, number, &more)?;
+    let cluster = start_cluster(programs, &scratch, &more)?;
     let mut command = Command::new(environment.interpreter());
     command.arg(root().join("tests/clients").join(script));
     command.args([cluster.http, names].map(|address| format!("http://{address}")));
@@ -99,7 +93,7 @@ fn run_script(programs: &Path, client: &PythonClient, number: u16) -> anyhow::Re
 /// port.
 fn prometheus_discovery(programs: &Path) -> anyhow::Result<()> {
     let scratch = scratch_dir("prometheus-run")?;
-    let cluster = start_cluster(programs, &scratch, 0, &[])?;
+    let cluster = start_cluster(programs, &scratch, &[])?;
     let document = scratch.join("app.json");
     let port = |name: &str| json!({"port": 0, "name": name, "labels": {"is": name}});
     let app = json!({

@@ -16,8 +16,6 @@ use super::{ExampleName, debian, document, folder, ps_lite, set_env};
 /// Where the image of ps-lite is kept for later runs.
 const PS_LITE_REPOSITORY: &str = "gantry/ps-lite";
 const WORD2VEC_IMAGE: &str = "gantry/word2vec:test";
-/// First port that apps get. The documents name ports from 18001.
-const FIRST_PORT: u16 = 16_000;
 /// The apps of word2vec, in the order in which they are deployed.
 const APPS: [&str; 3] = ["sw2vscheduler", "sw2vserver", "sw2vworker"];
 
@@ -28,6 +26,8 @@ pub fn run(names: &[ExampleName], is_short: bool) -> anyhow::Result<()> {
     if !is_wanted(ExampleName::PsLite) && !is_wanted(ExampleName::Word2vec) {
         return Ok(());
     }
+    // The documents name their ports, which a machine has only once.
+    let _turn = harness::Claim::wait_for("examples in containers")?;
     let machine = DockerMachine::start()?;
     if is_wanted(ExampleName::Word2vec) {
         docker::create_image(WORD2VEC_IMAGE, &word2vec::program())?;
@@ -51,8 +51,7 @@ struct DockerMachine {
 
 impl DockerMachine {
     fn start() -> anyhow::Result<Self> {
-        let mut cluster = ProcessCluster::new()?;
-        cluster.first_port = FIRST_PORT;
+        let cluster = ProcessCluster::new()?;
         let room = ["--cpus", "16", "--mem", "16384", "--gc-disk-headroom", "0"];
         let programs = [cluster.master()?, cluster.agent_with("agent-1", "docker", &room)?];
         cluster.wait_for_agents(1)?;

@@ -206,6 +206,8 @@ fn run_in_namespace(options: &ExamplesArgs) -> anyhow::Result<()> {
 
 /// Runs the example that people see first, with both runtimes.
 fn run_search_engine() -> anyhow::Result<()> {
+    // All demos of a machine have the same image and prefer the same ports.
+    let _turn = harness::Claim::wait_for("demo")?;
     for runtime in ["docker", "process"] {
         let mut demo = Command::new(cargo::programs_dir(Profile::Dev).join("demo"));
         cargo::run_command(demo.args(["--once", "--runtime", runtime]))?;

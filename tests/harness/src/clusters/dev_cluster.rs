@@ -7,9 +7,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::host::daemon::is_free;
+use crate::host::ports::is_free;
 use crate::http::{self, HttpResponse};
-use crate::{Daemon, RestClient, free_address, programs_dir};
+use crate::{ClaimedPorts, Daemon, RestClient, free_address, programs_dir};
+
+/// Number of ports that the agents of a cluster have for their tasks, unless `--ports` is given.
+const PORTS_OF_CLUSTER: u16 = 100;
 
 /// The options with which a cluster is started.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +33,16 @@ pub struct DevOptions {
     pub more: Vec<String>,
 }
 
+impl DevOptions {
+    /// Claims ports for the tasks, unless the options name some. Simulated tasks open none.
+    fn claim_ports(&self) -> anyhow::Result<Option<ClaimedPorts>> {
+        if self.runtime == "hollow" || self.more.iter().any(|option| option.starts_with("--ports")) {
+            return Ok(None);
+        }
+        ClaimedPorts::for_tasks(PORTS_OF_CLUSTER).map(Some)
+    }
+}
+
 /// A running cluster. It removes its tasks when it is dropped, unless it has a data directory.
 pub struct DevCluster {
     /// The process.
@@ -41,6 +54,7 @@ pub struct DevCluster {
     pub dns: SocketAddr,
     /// The socket of the first master if the cluster is protected: there its user needs neither TLS nor a token.
     pub socket: Option<PathBuf>,
+    _ports: Option<ClaimedPorts>,
 }
 
 impl DevCluster {
@@ -52,6 +66,8 @@ impl DevCluster {
         let mut command = Command::new(&clusterctl);
         command.args(["dev", "--runtime", options.runtime]);
         command.args(["--http", &http.to_string(), "--dns", &dns.to_string()]).args(&options.more);
+        let ports = options.claim_ports()?;
+        command.args(ports.iter().map(|ports| format!("--ports={ports}")));
         if let Some(dir) = &options.data_dir {
             command.arg("--data-dir").arg(dir);
         }
@@ -66,7 +82,7 @@ impl DevCluster {
         }
         // Ctrl-C must reach only this program, which then stops the cluster cleanly.
         let daemon = Daemon::start(command.process_group(0), &scratch.join("clusterctl.log"))?;
-        let mut cluster = Self { daemon, clusterctl, http, dns, socket: socket.clone() };
+        let mut cluster = Self { daemon, clusterctl, http, dns, socket: socket.clone(), _ports: ports };
         cluster.daemon.wait_until("the cluster to come up", || {
             let agents = exchange(http, socket.as_deref(), "GET", "/v2/agents", &[])?.success()?;
             ensure!(agents["agents"][0]["presence"] == "connected", "{agents}");
@@ -136,6 +152,8 @@ pub struct DevSetup {
     pub dir: tempfile::TempDir,
     /// How the cluster is started.
     pub options: DevOptions,
+    /// Tasks keep these while the cluster is down.
+    ports: Option<ClaimedPorts>,
 }
 
 impl DevSetup {
@@ -143,12 +161,18 @@ impl DevSetup {
     pub fn new(runtime: &'static str) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("gantry-test-").tempdir()?;
         let data_dir = Some(dir.path().join("data"));
-        Ok(Self { dir, options: DevOptions { runtime, data_dir, ..DevOptions::default() } })
+        Ok(Self { dir, options: DevOptions { runtime, data_dir, ..DevOptions::default() }, ports: None })
     }
 
     /// Starts the cluster on the ports that it had before.
     pub fn start(&mut self) -> anyhow::Result<DevCluster> {
-        let cluster = DevCluster::start(&programs_dir()?, self.dir.path(), &self.options)?;
+        if self.ports.is_none() {
+            self.ports = self.options.claim_ports()?;
+        }
+        let mut options = self.options.clone();
+        options.more.extend(self.ports.iter().map(|ports| format!("--ports={ports}")));
+
+        let cluster = DevCluster::start(&programs_dir()?, self.dir.path(), &options)?;
         (self.options.http, self.options.dns) = (cluster.http.port(), cluster.dns.port());
         Ok(cluster)
     }

@@ -3,12 +3,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU16, Ordering};
 
-use crate::host::daemon::{CLUSTER_PORTS, own_ports};
 use crate::{
-    Daemon, MasterAddresses, RestClient, add_agent_args, add_master_args, programs_dir, remove_dev_cluster,
+    ClaimedPorts, Daemon, MasterAddresses, RestClient, add_agent_args, add_master_args, programs_dir,
+    remove_dev_cluster,
 };
 
 /// Number of ports that each cluster has for its tasks.
@@ -31,25 +29,32 @@ pub struct ProcessCluster {
     pub master_args: Vec<String>,
     /// Further arguments of every agent.
     pub agent_args: Vec<String>,
+    /// Every range of ports that an agent may have.
+    claimed_ports: Vec<ClaimedPorts>,
 }
 
 impl ProcessCluster {
     /// Returns a cluster in which no program runs yet.
     pub fn new() -> anyhow::Result<Self> {
+        let ports = ClaimedPorts::for_tasks(TASK_PORTS)?;
         Ok(Self {
             dir: tempfile::Builder::new().prefix("gantry-test-").tempdir()?,
             at: MasterAddresses::free()?,
-            first_port: task_ports(),
+            first_port: ports.first(),
             engine: None,
             program: None,
             master_args: Vec::new(),
             agent_args: Vec::new(),
+            claimed_ports: vec![ports],
         })
     }
 
     /// Gives the agents that start from now on another range of ports.
-    pub fn use_other_ports(&mut self) {
-        self.first_port = task_ports();
+    pub fn use_other_ports(&mut self) -> anyhow::Result<()> {
+        let ports = ClaimedPorts::for_tasks(TASK_PORTS)?;
+        self.first_port = ports.first();
+        self.claimed_ports.push(ports);
+        Ok(())
     }
 
     /// Returns a path in the cluster's directory.
@@ -122,12 +127,4 @@ impl Drop for ProcessCluster {
             eprintln!("cannot remove a test cluster, its tasks may still run: {error:#}");
         }
     }
-}
-
-/// Returns the first port of a range that no other test has while this one runs, a different one at each call.
-fn task_ports() -> u16 {
-    static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(fastrand::u16(..)));
-    let ports = own_ports(CLUSTER_PORTS);
-    let ranges = ports.len() as u16 / TASK_PORTS;
-    ports.start + NEXT.fetch_add(1, Ordering::Relaxed) % ranges * TASK_PORTS
 }

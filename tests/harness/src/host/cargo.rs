@@ -1,8 +1,10 @@
 //! Runs cargo and other commands, and finds the programs that cargo has built.
 
+use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use anyhow::{Context, bail};
 
@@ -94,12 +96,37 @@ pub fn programs_dir(profile: Profile) -> PathBuf {
     own.unwrap_or_else(|| root().join("target")).join(profile.folder())
 }
 
-/// Creates an empty scratch directory below `target`.
+/// Creates an empty scratch directory below `target`. If another process uses the one with this name, a number is appended.
 pub fn scratch_dir(name: &str) -> anyhow::Result<PathBuf> {
-    let dir = root().join("target").join("xtask").join(name);
+    let dir = claim_scratch_dir(name)?;
     if dir.exists() {
         std::fs::remove_dir_all(&dir).with_context(|| format!("cannot empty {}", dir.display()))?;
     }
     std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     Ok(dir)
+}
+
+/// Returns the path of the scratch directory that this process has for a name. It keeps a lock on it until it ends.
+fn claim_scratch_dir(name: &str) -> anyhow::Result<PathBuf> {
+    static OWN: Mutex<BTreeMap<String, (PathBuf, File)>> = Mutex::new(BTreeMap::new());
+    let mut own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((dir, _)) = own.get(name) {
+        return Ok(dir.clone());
+    }
+
+    let parent = root().join("target/xtask");
+    std::fs::create_dir_all(parent.join("locks"))?;
+    let mut number = 1;
+    loop {
+        let folder = if number == 1 { name.to_owned() } else { format!("{name}-{number}") };
+        let lock = File::create(parent.join("locks").join(folder.replace('/', "-")))?;
+        match lock.try_lock() {
+            Ok(()) => {
+                own.insert(name.to_owned(), (parent.join(&folder), lock));
+                return Ok(parent.join(folder));
+            }
+            Err(TryLockError::WouldBlock) => number += 1,
+            Err(TryLockError::Error(error)) => return Err(error.into()),
+        }
+    }
 }

@@ -1,18 +1,14 @@
-//! Child processes with a log, and the command lines and ports of masters and agents.
+//! Child processes with a log, and the command lines of masters and agents.
 
 use std::fs::File;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::ops::Range;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use tokio::net::TcpSocket;
 
-use crate::{WAIT_TIMEOUT, stop, wait_until};
+use crate::{WAIT_TIMEOUT, free_address, stop, wait_until};
 
 /// Lines at the end of a log that explain a failure.
 const LAST_LINES: usize = 20;
@@ -126,58 +122,6 @@ impl MasterAddresses {
     }
 }
 
-/// Ports for the servers of tests, and for the tasks of their clusters. They are below the ranges from which the system and
-/// agents assign ports.
-const SERVER_PORTS: Range<u16> = 20_000..30_000;
-pub(crate) const CLUSTER_PORTS: Range<u16> = 10_000..20_000;
-/// Number of ports of each kind that a test has for itself, while up to 20 run at a time.
-const PORTS_OF_TEST: u16 = 500;
-
-/// Returns a loopback address that is free for TCP and UDP, a different one at each call. No test that runs at the
-/// same time gets it, so it is still free when it is used.
-pub fn free_address() -> anyhow::Result<SocketAddr> {
-    static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(fastrand::u16(..)));
-    let ports = own_ports(SERVER_PORTS);
-    let count = ports.len() as u16;
-    let addresses = (0..count).map(|_| ports.start + NEXT.fetch_add(1, Ordering::Relaxed) % count);
-    let addresses = addresses.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    addresses.into_iter().find(is_free).with_context(|| format!("no free port in {ports:?}"))
-}
-
-/// Returns those of `all` ports that no other test has while this one runs.
-pub(crate) fn own_ports(all: Range<u16>) -> Range<u16> {
-    ports_of_slot(all, std::env::var("NEXTEST_TEST_GLOBAL_SLOT").ok().and_then(|slot| slot.parse().ok()))
-}
-
-/// Returns the ports of a test with this slot: cargo-nextest gives each test that runs a number of its own, from 0.
-fn ports_of_slot(all: Range<u16>, slot: Option<u16>) -> Range<u16> {
-    let Some(slot) = slot else { return all };
-    let start = all.start + slot % (all.len() as u16 / PORTS_OF_TEST) * PORTS_OF_TEST;
-    start..start + PORTS_OF_TEST
-}
-
-/// Returns whether an IPv4 address is free for TCP and UDP.
-///
-/// No socket of this check may keep a server from the port: a child that another thread starts at that moment has a copy of
-/// the socket until it runs its program. So the TCP socket does not listen, and UDP is looked up in the kernel's list.
-pub(crate) fn is_free(address: &SocketAddr) -> bool {
-    let bind_tcp = || {
-        let socket = TcpSocket::new_v4()?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(*address)
-    };
-    bind_tcp().is_ok() && !has_udp_socket(address.port())
-}
-
-/// Returns whether a UDP socket has this port, at any address.
-fn has_udp_socket(port: u16) -> bool {
-    let end = format!(":{port:04X}");
-    ["udp", "udp6"].iter().any(|file| {
-        let list = std::fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
-        list.lines().filter_map(|line| line.split_whitespace().nth(1)).any(|local| local.ends_with(&end))
-    })
-}
-
 /// Adds the arguments of a master to `program`, which is `clusterctl` or a program that runs it. If the data
 /// directory is empty, the caller also adds `--bootstrap` or `--join`.
 pub fn add_master_args<'c>(
@@ -217,40 +161,4 @@ pub fn add_agent_args<'c>(
 /// Returns addresses as a comma-separated list for an option.
 pub fn join_addresses(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::{TcpListener, UdpSocket};
-
-    use super::*;
-
-    #[test]
-    fn a_port_with_a_server_is_not_free() {
-        let [tcp, udp] = [free_address().unwrap(), free_address().unwrap()];
-        let _servers = (TcpListener::bind(tcp).unwrap(), UdpSocket::bind(udp).unwrap());
-        assert!(!is_free(&tcp) && !is_free(&udp));
-    }
-
-    #[test]
-    fn a_port_stays_free_while_another_thread_starts_programs() {
-        let address = free_address().unwrap();
-        let starting = std::thread::spawn(|| {
-            for _ in 0..200 {
-                Command::new("true").status().unwrap();
-            }
-        });
-        while !starting.is_finished() {
-            assert!(is_free(&address));
-        }
-    }
-
-    #[test]
-    fn tests_that_run_at_the_same_time_get_different_ports() {
-        for all in [SERVER_PORTS, CLUSTER_PORTS] {
-            let ranges: Vec<_> = (0..20).map(|slot| ports_of_slot(all.clone(), Some(slot))).collect();
-            assert!(ranges.windows(2).all(|pair| pair[0].end == pair[1].start), "{ranges:?}");
-            assert_eq!((ranges[0].start, ranges[19].end), (all.start, all.end));
-        }
-    }
 }

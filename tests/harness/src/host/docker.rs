@@ -1,6 +1,7 @@
 //! Finds, installs and starts a Docker Engine, and creates images from programs of this machine.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use anyhow::{Context, bail};
 
 use crate::cargo::scratch_dir;
 use crate::packages::{self, PackagedProgram};
-use crate::{http, stop};
+use crate::{Claim, http, stop};
 
 /// The engine, and what it needs.
 pub const PROGRAMS: [PackagedProgram; 2] = [("dockerd", "docker.io"), ("iptables", "iptables")];
@@ -45,13 +46,23 @@ fn remove_if_stale(file: &Path, program: &str) {
     }
 }
 
-/// The engine that this program started, if any. Dropping it stops the engine.
-pub struct DockerEngine(Option<Child>);
+/// A use of the machine's engine. If this program has started the engine, dropping it stops the engine, unless another run of the
+/// tests uses it by then.
+pub struct DockerEngine {
+    started: Option<Child>,
+    /// Each user has a shared lock on the folder of the engine's socket.
+    users: File,
+}
 
 impl DockerEngine {
     /// Uses the engine that runs, or installs Debian's `docker.io` and starts `dockerd` if that is possible.
     pub fn ensure() -> anyhow::Result<Self> {
-        let Err(reason) = ping() else { return Ok(Self(None)) };
+        let _turn = Claim::wait_for("start of the engine")?;
+        let folder = socket().parent().context("DOCKER_HOST names no socket")?.to_owned();
+        let users = File::open(&folder).with_context(|| folder.display().to_string())?;
+        users.lock_shared()?;
+
+        let Err(reason) = ping() else { return Ok(Self { started: None, users }) };
         if !is_root() {
             bail!(
                 "no Docker Engine answers ({reason}). The tests need one: start it (`sudo systemctl start \
@@ -60,26 +71,26 @@ impl DockerEngine {
             );
         }
         packages::ensure_programs(&PROGRAMS)?;
-        Self::start()
+        Self::start(users)
     }
 
-    fn start() -> anyhow::Result<Self> {
+    fn start(users: File) -> anyhow::Result<Self> {
         for (file, program) in PID_FILES {
             remove_if_stale(Path::new(file), program);
         }
         let log = scratch_dir("dockerd")?.join("dockerd.log");
         eprintln!("starting dockerd (log: {})", log.display());
-        let file = std::fs::File::create(&log)?;
+        let file = File::create(&log)?;
         let child = Command::new("dockerd")
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)
             .spawn()
             .context("cannot run dockerd")?;
-        let mut engine = Self(Some(child));
+        let mut engine = Self { started: Some(child), users };
         let deadline = Instant::now() + START_TIMEOUT;
         while ping().is_err() {
-            let ended = engine.0.as_mut().and_then(|child| child.try_wait().ok().flatten());
+            let ended = engine.started.as_mut().and_then(|child| child.try_wait().ok().flatten());
             if ended.is_some() || Instant::now() > deadline {
                 bail!("dockerd does not answer; see its log {}", log.display());
             }
@@ -91,10 +102,13 @@ impl DockerEngine {
 
 impl Drop for DockerEngine {
     fn drop(&mut self) {
-        if let Some(child) = &mut self.0 {
-            stop::send_signal(child.id(), libc::SIGTERM);
-            let _ = child.wait();
+        let Some(child) = &mut self.started else { return };
+        if self.users.unlock().is_err() || self.users.try_lock().is_err() {
+            eprintln!("dockerd (process {}) keeps running for another run of the tests", child.id());
+            return;
         }
+        stop::send_signal(child.id(), libc::SIGTERM);
+        let _ = child.wait();
     }
 }
 

@@ -1,6 +1,7 @@
 //! The machine that tests run on: its processes, packages and disks, cargo, and the Docker Engine.
 
 pub mod cargo;
+pub mod claim;
 pub mod daemon;
 pub mod debian;
 pub mod docker;
@@ -9,6 +10,7 @@ pub mod last_release;
 pub mod loop_disk;
 pub mod net_namespace;
 pub mod packages;
+pub mod ports;
 pub mod process_memory;
 pub mod prometheus;
 pub mod python;
