@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use faults::machines::LightMachine;
 use faults::network::{BridgeNetwork, NetworkNode};
-use harness::cargo::run_command;
+use harness::cargo::{check_exit, run_command};
 use harness::{
     Daemon, MasterAddresses, RestClient, add_agent_args, add_master_args, join_addresses, programs_dir,
     wait_until,
@@ -267,7 +267,7 @@ impl SeparateMachines {
     pub fn run(&self, args: &[&str]) -> anyhow::Result<String> {
         let output = self.clusterctl(args)?.output()?;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        ensure!(output.status.success(), "clusterctl {}: {}\n{text}", args.join(" "), output.status);
+        check_exit(output.status, format!("clusterctl {}: {}\n{text}", args.join(" "), output.status))?;
         Ok(text)
     }
 

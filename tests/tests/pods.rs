@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use gantry_tests::{TestImage, containers};
-use harness::cargo::root;
+use harness::cargo::{check_exit, root};
 use harness::{ProcessCluster, RestClient, dns_query, docker, http, packages, wait_for, wait_until};
 use serde_json::{Value, json};
 
@@ -77,7 +77,7 @@ fn a_pod_outlives_its_agent_and_the_leader_and_is_updated_without_a_failed_reque
     let [mut master, mut agent] = cluster.start("docker")?;
     let run = |args: &[&str]| {
         let output = cluster.clusterctl(args)?.output()?;
-        ensure!(output.status.success(), "{output:?}");
+        check_exit(output.status, format!("{output:?}"))?;
         Ok(String::from_utf8(output.stdout)?)
     };
     let deploy = |text: &str| {

@@ -10,6 +10,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use gantry_tests::in_namespace;
 use gantry_tests::machines::{MACHINES, SeparateMachines};
+use harness::cargo::check_exit;
 use harness::{RestClient, packages, wait_for, wait_until};
 use serde_json::{Value, json};
 
@@ -166,7 +167,7 @@ fn sql(hosts: &str, statement: &str) -> anyhow::Result<String> {
     let database = format!("host={hosts} port={POSTGRES_PORT} user=postgres connect_timeout=2");
     let output =
         Command::new(postgres_programs()?.join("psql")).args(["-XAtc", statement, &database]).output()?;
-    ensure!(output.status.success(), "{statement}: {}", String::from_utf8_lossy(&output.stderr));
+    check_exit(output.status, format!("{statement}: {}", String::from_utf8_lossy(&output.stderr)))?;
     Ok(String::from_utf8(output.stdout)?)
 }
 

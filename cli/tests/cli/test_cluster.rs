@@ -62,6 +62,7 @@ impl CliCluster {
     pub fn run_until(&self, args: &[&str], words: &[&str]) -> CommandResult {
         let attempt = || {
             let run = self.run(args, "");
+            assert!(matches!(run.exit, Some(0 | 1)), "{run}");
             let is_there = |word: &&str| run.out.contains(*word) || run.err.contains(*word);
             ensure!(run.exit == Some(0) && words.iter().all(is_there), "one of {words:?} is missing: {run}");
             Ok(run)

@@ -7,18 +7,18 @@ pub mod bank;
 mod clients;
 mod clusters;
 mod host;
+pub mod http;
 
 use std::collections::BTreeSet;
 use std::fs::DirEntry;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 
+pub use clients::dns_query;
 pub use clients::rest::RestClient;
-pub use clients::{dns_query, http};
 pub use clusters::backed_up_volume::{BackedUpVolume, RestoreCost};
-pub use clusters::dev_cluster::{DevCluster, DevOptions, DevSetup, remove_dev_cluster};
+pub use clusters::dev_cluster::{DevCluster, DevOptions, DevSetup, SHORT_DNS_TTL, remove_dev_cluster};
 pub use clusters::process_cluster::{ProcessCluster, TASK_PORTS};
 pub use clusters::s3::S3Server;
 pub use clusters::s3_proxy;
@@ -31,11 +31,9 @@ pub use host::net_namespace::NetNamespace;
 pub use host::ports::{ClaimedPorts, free_address};
 pub use host::small_disk::SmallDisk;
 pub use host::virtual_machine::{MachineOptions, VirtualMachine};
+pub use host::wait::{WAIT_TIMEOUT, wait_for, wait_until};
 pub use host::wireguard_go::WireguardGo;
 pub use host::{cargo, debian, docker, packages, process_memory, prometheus, python, side_by_side, stop};
-
-/// Maximum time to wait for a condition. It is generous because CI machines are small and shared.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the directory of the built programs: that of the current program or, for a test, its parent.
 pub fn programs_dir() -> anyhow::Result<PathBuf> {
@@ -44,30 +42,6 @@ pub fn programs_dir() -> anyhow::Result<PathBuf> {
     let missing =
         || format!("no clusterctl next to {}: run the tests with `cargo xtask test`", own.display());
     found.map(PathBuf::from).with_context(missing)
-}
-
-/// Calls `attempt` until it succeeds and returns its result. Fails with the last error after
-/// [`WAIT_TIMEOUT`], or when the program was asked to stop.
-pub fn wait_until<T>(what: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        match attempt() {
-            Ok(found) => return Ok(found),
-            Err(error) if stop::requested() => return Err(error.context("asked to stop")),
-            Err(error) if Instant::now() > deadline => {
-                return Err(error.context(format!("waited {} s for {what}", WAIT_TIMEOUT.as_secs())));
-            }
-            Err(_) => std::thread::sleep(Duration::from_millis(50)),
-        }
-    }
-}
-
-/// Waits until `condition` returns true. An error counts as "not yet".
-pub fn wait_for(what: &str, mut condition: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
-    wait_until(what, || {
-        ensure!(condition()?, "not yet");
-        Ok(())
-    })
 }
 
 /// Returns the ids of the processes whose command line contains these arguments in sequence, the last one to its end.

@@ -11,6 +11,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use gantry_tests::in_namespace;
 use gantry_tests::machines::SeparateMachines;
+use harness::cargo::check_exit;
 use harness::{Daemon, S3Server, cargo, docker, programs_dir, wait_for, wait_until};
 
 /// Gives a machine system directories of its own, with `clusterctl` and a stand-in for systemd.
@@ -48,7 +49,7 @@ secrets: {key: {file: key}}
 fn printed(command: &mut Command) -> anyhow::Result<String> {
     let output = command.envs(S3Server::VARIABLES).output()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    ensure!(output.status.success(), "{text}");
+    check_exit(output.status, &text)?;
     Ok(text)
 }
 

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use faults::namespace::APP_GROUP;
-use harness::cargo::{self, run_command};
+use harness::cargo::{self, check_exit, run_command};
 use harness::{DevSetup, ProcessCluster, RestClient, free_address, packages, wait_until};
 use serde_json::{Value, json};
 
@@ -60,8 +60,8 @@ fn passwords_maintenance_and_pages_change_without_a_restart() -> anyhow::Result<
         std::fs::write(&input, text)?;
         let mut command = cluster.clusterctl_as_owner(&line.split(' ').collect::<Vec<_>>());
         let output = command.current_dir(setup.dir.path()).stdin(std::fs::File::open(&input)?).output()?;
-        ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(String::from_utf8(output.stdout)?)
+        check_exit(output.status, format!("{line}: {}", String::from_utf8_lossy(&output.stderr)))?;
+        anyhow::Ok(String::from_utf8(output.stdout)?)
     };
     let moved = "id: /old/www\nroutes:\n  - host: old.test\n    redirect: new.test\n";
     run("deploy input.yaml", moved)?;

@@ -6,6 +6,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use faults::namespace::APP_GROUP;
 use faults::network::{BridgeNetwork, NetworkNode};
+use harness::cargo::check_exit;
 use harness::{
     Daemon, ProcessCluster, RestClient, TASK_PORTS, add_agent_args, free_address, programs_dir, wait_for,
     wait_until,
@@ -52,7 +53,7 @@ pub fn curl(server: SocketAddr, args: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new("curl");
     command.args(["-sS", "--fail", "--noproxy", "*", "--max-time", "300"]);
     let output = command.args(["--connect-to", &format!("::{server}")]).args(args).output()?;
-    ensure!(output.status.success(), "{output:?}");
+    check_exit(output.status, format!("{output:?}"))?;
     Ok(String::from_utf8(output.stdout)?)
 }
 

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use devtools::suites::ACME_PROGRAMS;
+use harness::cargo::check_exit;
 use harness::{Daemon, DevSetup, RestClient, free_address, packages, wait_for, wait_until};
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ const WRITE_ID: &str = r#"x() { openssl x509 -inform der -in first.der -noout "$
 
 fn shell(dir: &Path, script: &str) -> anyhow::Result<String> {
     let output = Command::new("sh").args(["-ec", script]).current_dir(dir).output()?;
-    ensure!(output.status.success(), "{output:?}");
+    check_exit(output.status, format!("{output:?}"))?;
     Ok(String::from_utf8(output.stdout)?)
 }
 

@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::ensure;
 use gantry_tests::in_namespace;
 use gantry_tests::machines::SeparateMachines;
+use harness::cargo::check_exit;
 use harness::{RestClient, wait_until};
 use serde_json::json;
 
@@ -16,7 +17,7 @@ const READY: &str = "/.well-known/gantry-ready";
 
 fn shell(command: &mut Command, script: &str) -> anyhow::Result<String> {
     let output = command.args(["-ec", script]).output()?;
-    ensure!(output.status.success(), "{script}: {output:?}");
+    check_exit(output.status, format!("{script}: {output:?}"))?;
     Ok(String::from_utf8(output.stdout)?)
 }
 

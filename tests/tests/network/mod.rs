@@ -8,6 +8,7 @@ mod two_machines;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use harness::cargo::check_exit;
 use harness::{RestClient, docker, programs_dir, wait_for, wait_until};
 use serde_json::{Value, json};
 
@@ -50,7 +51,7 @@ fn settle(cluster: &impl RestClient) -> anyhow::Result<()> {
 fn output(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    ensure!(output.status.success(), "{text}");
+    check_exit(output.status, &text)?;
     Ok(text)
 }
 

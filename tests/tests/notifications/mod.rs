@@ -8,7 +8,7 @@ mod stand_in;
 
 use std::net::SocketAddr;
 
-use anyhow::ensure;
+use harness::cargo::check_exit;
 use harness::http::{self, HttpResponse};
 use harness::{Daemon, MasterAddresses, ProcessCluster, RestClient, add_master_args, wait_for};
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ impl AlertCluster {
         let mut command = self.base.clusterctl(&Vec::from_iter(line.split(' ')))?;
         let output =
             command.env("XDG_CONFIG_HOME", self.base.dir.path()).envs(variables.iter().copied()).output()?;
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        check_exit(output.status, String::from_utf8_lossy(&output.stderr))?;
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use gantry_tests::in_namespace;
 use gantry_tests::machines::SeparateMachines;
-use harness::cargo::{self, output_of, run_command};
+use harness::cargo::{self, check_exit, output_of, run_command};
 use harness::python::{PythonEnv, interpreter_of};
 use harness::{ProcessCluster, RestClient, packages, programs_dir, wait_until};
 use serde_json::Value;
@@ -50,7 +50,7 @@ fn on_gantry(script: &str) -> anyhow::Result<String> {
     bash.args(["-c", script]).current_dir(cluster.dir.path()).env_clear().env("PATH", path);
     let output = bash.env("CLUSTERCTL_MASTER", format!("http://{}", cluster.http())).output()?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
-    ensure!(output.status.success(), "{text}");
+    check_exit(output.status, &text)?;
     Ok(text)
 }
 

@@ -32,6 +32,7 @@ fn variable(name: &str, default: u32) -> anyhow::Result<u32> {
 fn copy_mirror(cluster: &mut SeparateMachines, after: Timestamp, to: &Path) -> anyhow::Result<Timestamp> {
     wait_until("the next snapshot", || {
         let mirror = volume(cluster)?["mirror"].clone();
+        ensure!(mirror["takenAt"].is_string(), "{mirror}");
         let taken_at: Timestamp = serde_json::from_value(mirror["takenAt"].clone())?;
         ensure!(taken_at > after, "{mirror}");
         let volumes = cluster.machines[1].disk.join("agent/volumes");

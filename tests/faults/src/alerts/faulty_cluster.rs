@@ -2,6 +2,7 @@
 //! `clusterctl` names the cause of each, and `cargo xtask alerts` that each raises an alert.
 
 use anyhow::{Context, ensure};
+use harness::cargo::check_exit;
 use harness::{Daemon, EngineRelay, ProcessCluster, RelayMode, RestClient, SmallDisk, docker, programs_dir};
 use serde_json::{Value, json};
 
@@ -122,7 +123,7 @@ impl FaultyCluster {
     pub fn output(&self, args: &[&str]) -> anyhow::Result<String> {
         let output = self.cluster.clusterctl(args)?.output()?;
         let error = || String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(output.status.success(), "clusterctl {}: {}", args.join(" "), error());
+        check_exit(output.status, format!("clusterctl {}: {}", args.join(" "), error()))?;
         String::from_utf8(output.stdout).context("the output is text")
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-use harness::cargo::{self, output_of, run_command};
+use harness::cargo::{self, check_exit, output_of, run_command};
 use harness::{Daemon, debian, docker, packages};
 
 const PACKAGES: &str = "systemd-sysv,systemd-resolved,dbus,openssh-server,sudo,docker.io,docker-cli,ufw,firewalld,tcsh,nftables,iproute2,procps,curl";
@@ -91,7 +91,7 @@ impl SshMachines {
     pub fn shell(&self, script: &str) -> anyhow::Result<String> {
         let output = self.command("sh").args(["-ec", script]).output()?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        ensure!(output.status.success(), "{script}\n{text}{}", String::from_utf8_lossy(&output.stderr));
+        check_exit(output.status, format!("{script}\n{text}{}", String::from_utf8_lossy(&output.stderr)))?;
         Ok(text)
     }
 

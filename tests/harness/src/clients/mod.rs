@@ -1,5 +1,4 @@
 //! Clients for HTTP, the REST API and DNS.
 
 pub mod dns_query;
-pub mod http;
 pub mod rest;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use serde_json::json;
 
 use super::s3_proxy::{self, Treatment};
-use crate::cargo::run_command;
+use crate::cargo::{check_exit, run_command};
 use crate::process_memory::ProcessMemory;
 use crate::{Daemon, DevCluster, DevOptions, RestClient, S3Server};
 
@@ -57,7 +57,7 @@ impl BackedUpVolume {
     pub fn backups(&self, args: &[&str]) -> anyhow::Result<()> {
         let output =
             self.cluster.clusterctl_as_owner(&["backups"]).args(args).envs(S3Server::VARIABLES).output()?;
-        ensure!(output.status.success(), "{output:?}");
+        check_exit(output.status, format!("{output:?}"))?;
         Ok(())
     }
 

@@ -1,12 +1,15 @@
 //! Runs cargo and other commands, and finds the programs that cargo has built.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::fs::{File, TryLockError};
+use std::io;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 
 /// Returns the root of the workspace.
 pub fn root() -> PathBuf {
@@ -30,27 +33,59 @@ pub fn cargo() -> Command {
     command
 }
 
+/// A command that couldn't be run, or has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct CommandFailed {
+    /// `None` if it couldn't be run.
+    status: Option<ExitStatus>,
+    text: String,
+}
+
+impl CommandFailed {
+    fn not_run(command: &Command, error: &io::Error) -> Self {
+        Self { status: None, text: format!("cannot run {}: {error}", command.get_program().display()) }
+    }
+
+    /// Whether the command is at fault, and not what it has found: it is missing, has crashed, or `clusterctl` has rejected its
+    /// command line.
+    pub(crate) fn is_broken(&self) -> bool {
+        let Some(status) = self.status else { return true };
+        match status.code() {
+            // A panic, and the codes with which a shell reports a program that it can't run.
+            Some(101 | 126 | 127) => true,
+            // Other programs exit with 2 for other reasons, as `psql` does without a server.
+            Some(2) => self.text.contains("Usage: clusterctl") || self.text.contains("try '--help'"),
+            Some(_) => false,
+            None => {
+                matches!(status.signal(), Some(libc::SIGABRT | libc::SIGSEGV | libc::SIGBUS | libc::SIGILL))
+            }
+        }
+    }
+}
+
+/// Fails with this text unless a command has succeeded. [`wait_until`](crate::wait_until) can tell from the error whether to try again.
+pub fn check_exit(status: ExitStatus, text: impl Display) -> anyhow::Result<()> {
+    if status.success() {
+        return Ok(());
+    }
+    Err(CommandFailed { status: Some(status), text: text.to_string() }.into())
+}
+
 /// Runs a command; the error contains its name and arguments.
 pub fn run_command(command: &mut Command) -> anyhow::Result<()> {
-    let name = command.get_program().to_string_lossy().into_owned();
-    let status = command.status().with_context(|| format!("cannot run {name}"))?;
-    if !status.success() {
-        bail!(
-            "{name} {} failed ({status})",
-            command.get_args().map(|arg| arg.to_string_lossy()).collect::<Vec<_>>().join(" ")
-        );
-    }
-    Ok(())
+    let status = command.status().map_err(|error| CommandFailed::not_run(command, &error))?;
+    let arguments = Vec::from_iter(command.get_args().map(|arg| arg.to_string_lossy())).join(" ");
+    check_exit(status, format_args!("{} {arguments} failed ({status})", command.get_program().display()))
 }
 
 /// Runs a command and returns its standard output. The error contains all that it has printed.
 pub fn output_of(command: &mut Command) -> anyhow::Result<String> {
-    let name = command.get_program().to_string_lossy().into_owned();
-    let output = command.output().with_context(|| format!("cannot run {name}"))?;
+    let output = command.output().map_err(|error| CommandFailed::not_run(command, &error))?;
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    if !output.status.success() {
-        bail!("{name} failed ({}): {printed}{}", output.status, String::from_utf8_lossy(&output.stderr));
-    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let name = command.get_program().display();
+    check_exit(output.status, format_args!("{name} failed ({}): {printed}{errors}", output.status))?;
     Ok(printed)
 }
 

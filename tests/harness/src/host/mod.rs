@@ -18,4 +18,5 @@ pub mod side_by_side;
 pub mod small_disk;
 pub mod stop;
 pub mod virtual_machine;
+pub mod wait;
 pub mod wireguard_go;

@@ -7,6 +7,8 @@ use std::{io, panic, thread};
 
 use anyhow::{Context, ensure};
 
+use crate::cargo::check_exit;
+
 /// A network namespace with only a loopback interface at first.
 #[derive(Debug)]
 pub struct NetNamespace(File);
@@ -39,7 +41,7 @@ impl NetNamespace {
         let mut words = line.split_whitespace();
         let program = words.next().context("no program")?;
         let output = self.enter(|| Command::new(program).args(words).output()).context(line.to_owned())?;
-        ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        check_exit(output.status, format!("{line}: {}", String::from_utf8_lossy(&output.stderr)))?;
         Ok(String::from_utf8(output.stdout)?)
     }
 

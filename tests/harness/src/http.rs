@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 pub use client::RequestError;
 use client::{MasterAddress, Method, RestRequest, blocking};
 use serde_json::Value;
@@ -25,6 +25,15 @@ pub struct HttpResponse {
     pub retry_after: bool,
 }
 
+/// A response that is no success.
+#[derive(Debug, thiserror::Error)]
+#[error("{status} {body}")]
+pub struct UnexpectedStatus {
+    /// Status code.
+    pub status: u16,
+    body: String,
+}
+
 impl HttpResponse {
     /// Returns the body as JSON, or null if it is not JSON.
     pub fn json(&self) -> Value {
@@ -38,7 +47,9 @@ impl HttpResponse {
 
     /// Returns the body as JSON. Fails unless the status is below 300.
     pub fn success(&self) -> anyhow::Result<Value> {
-        ensure!(self.status < 300, "{} {}", self.status, self.body);
+        if self.status >= 300 {
+            return Err(UnexpectedStatus { status: self.status, body: self.body.clone() }.into());
+        }
         Ok(self.json())
     }
 }
