@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use base::cold::ColdSort;
 use dns::ForwardSettings;
 use identity::{JoinToken, TlsMode};
 use ingress::IngressOptions;
@@ -304,7 +305,7 @@ pub fn parse_ports(text: &str) -> Result<Vec<(u16, u16)>, OptionError> {
 
 /// Returns inclusive ranges sorted; overlapping and adjacent ones are merged.
 pub(crate) fn join_ranges(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
-    ranges.sort_unstable();
+    ranges.cold_sort();
     let mut joined: Vec<(u16, u16)> = Vec::new();
     for (first, last) in ranges {
         match joined.last_mut() {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, TaskId, framework_id};
 use spec::app::App;
 use spec::limits::LOG_STREAMS_MAX;
@@ -170,7 +171,7 @@ impl AgentLoop {
     /// Directories whose names are not task ids are left alone.
     async fn start_collector(&mut self) {
         let live = self.core.disk_users().map(|(task, _)| (task_key(task), self.core.runtime_of(task)));
-        let live: BTreeMap<String, Option<RuntimeKind>> = live.collect();
+        let live: BTreeMap<String, Option<RuntimeKind>> = live.cold_collect();
         let is_container = |name: &str| live.get(name) == Some(&Some(RuntimeKind::Docker));
         if let Err(error) = self.disk.sandboxes().close_old(is_container) {
             error!(%error, "restricting access to old sandboxes failed; other users may read them");

@@ -37,6 +37,7 @@ pub mod volume_deletion;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{InstanceId, TaskId};
 use base::time::Timestamp;
 use spec::app::App;
@@ -173,7 +174,7 @@ impl Core {
     fn kill_orphans(&mut self, assignments: &Assignments, now: Timestamp) {
         let to_run = assignments.to_run.iter().map(|assignment| &assignment.task);
         let to_kill = assignments.to_kill.iter().map(|kill| &kill.task);
-        let assigned: BTreeSet<&TaskId> = to_run.chain(to_kill).collect();
+        let assigned: BTreeSet<&TaskId> = to_run.chain(to_kill).cold_collect();
         let orphans: Vec<TaskId> = self
             .tasks
             .keys()

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base::cold::{ColdCollect, ColdSort};
 use spec::app::App;
 use spec::app::devices::{Device, DeviceId, GPU, is_node};
 use spec::limits::AGENT_DEVICES_MAX;
@@ -35,7 +36,7 @@ pub async fn find_gpus() -> Vec<Device> {
 fn nvidia_gpus(driver: &Path, nodes: &Path) -> Vec<Device> {
     let entries = fs::read_dir(driver).into_iter().flatten().flatten();
     let mut directories: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
-    directories.sort();
+    directories.cold_sort();
     directories.iter().filter_map(|directory| nvidia_gpu(directory, nodes)).collect()
 }
 
@@ -113,7 +114,7 @@ pub fn variables(
     nodes.iter().for_each(|device| paths.entry(&device.kind).or_default().push(&device.id));
     let name = |kind: &str| format!("GANTRY_DEVICE_{}", kind.to_uppercase().replace('-', "_"));
     let mut variables: BTreeMap<String, String> =
-        paths.iter().map(|(kind, paths)| (name(kind), paths.join(","))).collect();
+        paths.iter().map(|(kind, paths)| (name(kind), paths.join(","))).cold_collect();
     // Masters of earlier versions only count GPUs, and do not say which ones the task has.
     let is_known = app.gpus == 0 || devices.iter().any(|device| device.kind == GPU);
     if runtime == RuntimeKind::Process && has_nvidia_gpus && is_known {

@@ -1,6 +1,7 @@
 //! Measures the usage of the machine (CPU from `/proc/stat`, memory from `/proc/meminfo`), and remembers
 //! which usage the leader already knows, so that only changes are sent.
 
+use base::cold::ColdSort;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use spec::wire::{AgentMessage, ResourceUsage, Usage};
@@ -74,7 +75,7 @@ pub struct SentUsage {
 impl SentUsage {
     /// The message for a new measurement: everything, or only the changes.
     pub fn changes_message(&mut self, mut usage: Usage) -> AgentMessage {
-        usage.tasks.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        usage.tasks.cold_sort_by(|one, other| one.0.cmp(&other.0));
         let is_changed = |(task, measured): &&(TaskId, ResourceUsage)| {
             let before = self.tasks.binary_search_by(|(known, _)| known.cmp(task));
             before.ok().is_none_or(|at| self.tasks[at].1 != *measured)
@@ -132,7 +133,7 @@ impl SentUsage {
 /// Returns the usage of tasks, with the sum of its containers for each that has several.
 pub(crate) fn of_whole_tasks(mut tasks: Vec<(TaskId, ResourceUsage)>) -> Vec<(TaskId, ResourceUsage)> {
     tasks.iter_mut().for_each(|(task, _)| *task = task.of_container(0));
-    tasks.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    tasks.cold_sort_by(|one, other| one.0.cmp(&other.0));
     tasks.chunk_by(|one, other| one.0 == other.0).map(|parts| (parts[0].0.clone(), sum(parts))).collect()
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use base::cold::ColdSort;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use spec::streams::usage_history::{HISTORY_MILLIS, SAMPLE_MILLIS, TaskUsageHistory, UsageSample};
@@ -44,7 +45,7 @@ impl UsageHistory {
         if self.0.len() > TASKS_MAX {
             let mut ends: Vec<Timestamp> =
                 self.0.values().filter_map(|samples| samples.back()).map(|last| last.at).collect();
-            ends.sort_unstable();
+            ends.cold_sort();
             let oldest = ends[ends.len() - TASKS_MAX];
             self.0.retain(|_, samples| samples.back().is_some_and(|last| last.at >= oldest));
         }

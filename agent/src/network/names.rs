@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{PoisonError, RwLock};
 
+use base::cold::ColdCollect;
 use dns::{NetworkName, NetworkNames};
 use feed::{NetworkRow, NetworkRows};
 use spec::app::cluster_network::SERVICE_DOMAIN;
@@ -40,7 +41,7 @@ impl TableNames {
         if before.changes(now).any(NetworkRow::defines_names) {
             return self.set(now.whole());
         }
-        let changed: BTreeSet<_> = before.changes(now).filter_map(NetworkRow::address).collect();
+        let changed: BTreeSet<_> = before.changes(now).filter_map(NetworkRow::address).cold_collect();
         if let Some(mut table) = now.excerpt(changed.iter().map(|address| (*address).into()))
             && let Some(index) = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner)
         {

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use base::cold::ColdCollect;
 use feed::{NetworkRow, NetworkRows};
 use routes::{ListenAddress, ListenerKind};
 use spec::policy::ALL;
@@ -76,7 +77,7 @@ impl RuleInputs {
     /// written anew. `installed` are the rules of the last transaction.
     pub(super) fn changed_rules(&self, earlier: &Self, installed: Ruleset) -> Option<[Ruleset; 2]> {
         let changed = earlier.rows.changes(&self.rows).filter_map(NetworkRow::address);
-        let mut ranges: BTreeSet<Ipv4Net> = changed.map(Into::into).chain([self.subnet]).collect();
+        let mut ranges: BTreeSet<Ipv4Net> = changed.map(Into::into).chain([self.subnet]).cold_collect();
         if earlier.silent != self.silent
             || !self.silent.is_empty()
                 && earlier.rows.excerpt([])?.machines != self.rows.excerpt([])?.machines
@@ -246,7 +247,7 @@ impl Ruleset {
         for (address, container) in table.containers.range(subnet.network()..=subnet.broadcast()) {
             self.put("hairpins", format!("{address} . {address}"), String::new());
             let groups: BTreeSet<&str> =
-                container.reachable_from.iter().chain([&container.group]).map(String::as_str).collect();
+                container.reachable_from.iter().chain([&container.group]).map(String::as_str).cold_collect();
             if container.is_internal {
                 self.put("internal", address.to_string(), String::new());
             }

@@ -12,6 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use base::cold::ColdCollect;
 use base::ids::GroupId;
 use ring::digest;
 use system::files;
@@ -77,7 +78,7 @@ impl TaskUsers {
             let used = self.owners_of_files();
             next.retain(|_, number| used.contains(number));
         }
-        let taken: BTreeSet<u32> = next.values().copied().collect();
+        let taken: BTreeSet<u32> = next.values().copied().cold_collect();
         let mut candidates = (0..u32::MAX).map(|attempt| self.candidate(path, attempt));
         let number = candidates.find(|number| !taken.contains(number));
         let number = number.ok_or_else(|| io::Error::other("no user is left for the task"))?;

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use api::RunSummary;
+use base::cold::ColdSort;
 use base::time::Timestamp;
 use clap::{Arg, ArgAction, Parser};
 use jiff::tz::Offset;
@@ -373,7 +374,7 @@ impl Sacct {
             row.end().is_none_or(|at| at >= start)
                 && (end == clock.now || row.summary.run.created_at.0 <= end)
         });
-        rows.sort_by_key(|row| (row.summary.run.number, row.state == SlurmState::Pending));
+        rows.cold_sort_by_key(|row| (row.summary.run.number, row.state == SlurmState::Pending));
         merge_pending(&mut rows);
         let is_table = !self.parsable && !self.parsable2;
         let mut lines = vec![String::new(); rows.len() + 2];

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{RunSummary, RunTaskInfo};
+use base::cold::{ColdCollect, ColdSort};
 use base::time::Timestamp;
 use clap::{Args, ValueEnum};
 use spec::job::{ArrayIndexes, index_name};
@@ -95,7 +96,7 @@ pub fn rows_of(summary: &RunSummary) -> Vec<SlurmRow<'_>> {
         return vec![row(number, Vec::new(), &*run.status, ended_it.or(tasks.first()).copied())];
     };
     let tasks: BTreeMap<_, _> =
-        run.tasks.iter().filter_map(|task| Some((task.instance.as_deref()?, task))).collect();
+        run.tasks.iter().filter_map(|task| Some((task.instance.as_deref()?, task))).cold_collect();
     let of_position = |position| {
         let index = indexes.at(position);
         let task = tasks.get(&*index_name(index)).copied();
@@ -112,9 +113,9 @@ pub fn rows_of(summary: &RunSummary) -> Vec<SlurmRow<'_>> {
 
 /// Returns the latest task on each machine of a run that is no array. The first one has the script.
 pub(crate) fn node_tasks(summary: &RunSummary) -> Vec<&RunTaskInfo> {
-    let latest = BTreeMap::from_iter(summary.run.tasks.iter().map(|task| (&task.instance, task)));
+    let latest = summary.run.tasks.iter().map(|task| (&task.instance, task)).cold_collect::<BTreeMap<_, _>>();
     let mut tasks = Vec::from_iter(latest.into_values());
-    tasks.sort_by_key(|task| task.host.as_deref().map(crate::hosts::sort_key));
+    tasks.cold_sort_by_key(|task| task.host.as_deref().map(crate::hosts::sort_key));
     tasks
 }
 

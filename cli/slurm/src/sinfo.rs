@@ -1,6 +1,7 @@
 //! The output of `sinfo`.
 
 use api::AgentDetails;
+use base::cold::ColdSort;
 use clap::{Arg, ArgAction, Parser};
 
 use crate::hosts::{compress, sort_key};
@@ -124,7 +125,7 @@ impl Sinfo {
         {
             let (shown, mut machines) =
                 (format!("{name}{}", if *name == names[0] { "*" } else { "" }), site.machines_of(name));
-            machines.sort_by_key(|agent| sort_key(&agent.hostname));
+            machines.cold_sort_by_key(|agent| sort_key(&agent.hostname));
             for some in machines.chunks(1).chain((machines.is_empty() && !self.node).then_some(&[][..])) {
                 let row = (shown.clone(), some.to_vec());
                 let key = print(std::slice::from_ref(&row), SUMS)?;

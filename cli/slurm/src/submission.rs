@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use api::AgentDetails;
+use base::cold::{ColdCollect, ColdSort};
 use base::ids::{GroupId, JobId};
 use spec::app::EnvValue;
 use spec::job::{Job, JobConstraint, JobOperator, NUMBERED_LABEL, Notice, NoticeSignal, TEMPORARY_LABEL};
@@ -89,7 +90,7 @@ pub fn job_at(
 ) -> anyhow::Result<Job> {
     let (id, partitions) = id_and_partitions(site, options, origin, notes)?;
     let mut among = Vec::from_iter(partitions.iter().flat_map(|name| site.machines_of(name)));
-    among.sort_by_key(|agent| &agent.id);
+    among.cold_sort_by_key(|agent| &agent.id);
     among.dedup_by_key(|agent| &agent.id);
     let mut machines = site.agents.as_ref().map(|all| allowed(options, all, among)).transpose()?;
     let shape = Shape::of(options, machines.as_mut())?;
@@ -103,7 +104,7 @@ pub fn job_at(
         "a job has at most {} machines",
         spec::limits::GANG_HOSTS_MAX
     );
-    let hosts = BTreeSet::from_iter(machines.iter().flatten().map(|agent| agent.hostname.as_str()));
+    let hosts = machines.iter().flatten().map(|agent| agent.hostname.as_str()).cold_collect::<BTreeSet<_>>();
     let is_used =
         |name: &&String| site.machines_of(name).iter().any(|agent| hosts.contains(&*agent.hostname));
     let partition = partitions.iter().find(is_used).unwrap_or(&partitions[0]);
@@ -219,7 +220,8 @@ pub fn job_at(
         .map(|agent| agent.hostname.as_str())
         .filter(|host| !hosts.contains(host));
     let excluded = crate::hosts::expand(options.exclude.as_deref().unwrap_or_default())?;
-    let others = Vec::from_iter(BTreeSet::from_iter(others.chain(excluded.iter().map(String::as_str))));
+    let others =
+        Vec::from_iter(others.chain(excluded.iter().map(String::as_str)).cold_collect::<BTreeSet<_>>());
     let named = crate::hosts::expand(options.nodelist.as_deref().unwrap_or_default())?;
     let hosts =
         if machines.is_some() { Vec::from_iter(hosts) } else { named.iter().map(String::as_str).collect() };

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use base::cold::ColdSort;
 use client::{MasterClient, app_path};
 use commands::args::ClientArgs;
 use commands::host::shell::quote;
@@ -35,7 +36,7 @@ pub fn known_names(args: &ClientArgs, things: &[NamedThing], app: &str, beginnin
     let mut names = found.unwrap_or_default().concat();
     // Shells put the name into the line as it is.
     names.retain(|name| name.starts_with(beginning) && quote(name) == *name);
-    names.sort();
+    names.cold_sort();
     names.dedup();
     names
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use backups::{Repository, Watch};
+use base::cold::ColdCollect;
 use base::time::Timestamp;
 use commands::backup_target;
 use master::backup::BackupHeader;
@@ -70,7 +71,7 @@ fn choose(mut snapshots: Vec<BackupSnapshot>, at: Option<Timestamp>) -> anyhow::
     });
     // The latest may be that of an empty cluster, which somebody has pointed at the target after the loss.
     let clusters: BTreeMap<_, _> =
-        snapshots.iter().map(|snapshot| (snapshot.origin.split('.').next(), snapshot.at)).collect();
+        snapshots.iter().map(|snapshot| (snapshot.origin.split('.').next(), snapshot.at)).cold_collect();
     let choices: String = clusters
         .iter()
         .map(|(id, at)| format!("\n  --at {at} for the cluster {}", id.unwrap_or_default()))

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
+use base::cold::ColdCollect;
 use commands::host::ended_by_signal::StopSignals;
 use consensus::store::DiskStore;
 use dns::{ForwardSettings, ZoneSettings};
@@ -160,7 +161,7 @@ pub(super) fn forward_settings(
 
 /// Converts the options that decide which app definitions are accepted.
 pub(super) fn features(args: &DocumentArgs) -> anyhow::Result<Features> {
-    let enabled: BTreeSet<String> = args.enable_features.iter().cloned().collect();
+    let enabled: BTreeSet<String> = args.enable_features.iter().cloned().cold_collect();
     if let Some(unknown) = enabled.iter().find(|name| !FEATURE_NAMES.contains(&name.as_str())) {
         bail!("unknown feature `{unknown}`: choose from {}", FEATURE_NAMES.join(", "));
     }

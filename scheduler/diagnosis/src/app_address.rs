@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId};
 use spec::app::cluster_network::{SERVICE_DOMAIN, top_level_group};
 use spec::app::{App, HostPort, Protocol};
@@ -121,7 +122,7 @@ pub fn shared_names(state: &State, apps: &[AppId], token_group: &GroupId, domain
              both{alone}"
         )
     };
-    let warnings: BTreeSet<String> = state.apps_with_one_name(apps).into_iter().map(warning).collect();
+    let warnings: BTreeSet<String> = state.apps_with_one_name(apps).into_iter().map(warning).cold_collect();
     warnings.into_iter().collect()
 }
 

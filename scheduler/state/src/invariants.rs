@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, GroupId, JobId, Owner, RunId, TaskId};
 use imbl::{OrdMap, OrdSet};
 use spec::app::App;
@@ -461,7 +462,7 @@ fn check_agent(id: &AgentId, agent: &Agent, expected: &ExpectedReservation, foun
 }
 
 fn check_app(state: &State, id: &AppId, entry: &AppEntry, found: &mut Vec<String>) {
-    let instances: BTreeSet<_> = entry.pending_restarts.iter().map(|pending| pending.uuid).collect();
+    let instances: BTreeSet<_> = entry.pending_restarts.iter().map(|pending| pending.uuid).cold_collect();
     let are_versions_valid = entry.versions.iter().all(|app| app.id == *id)
         && entry.versions.iter().is_sorted_by(|a, b| a.version < b.version);
     require(found, entry.app.id == *id && are_versions_valid, || format!("{id} is stored under a wrong key"));
@@ -599,7 +600,7 @@ fn check_deployments(state: &State, found: &mut Vec<String>) {
     });
     let deployments = state.deployments.values();
     let pairs: BTreeSet<_> =
-        deployments.flat_map(|one| one.after.iter().map(move |awaited| (*awaited, one.id))).collect();
+        deployments.flat_map(|one| one.after.iter().map(move |awaited| (*awaited, one.id))).cold_collect();
     require(found, state.awaited_deployments.iter().eq(&pairs), || {
         "awaited deployments are not those for which others wait".to_owned()
     });

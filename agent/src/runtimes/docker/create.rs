@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
+use base::cold::ColdCollect;
 use base::ids::TaskId;
 use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, RestartPolicy, RestartPolicyNameEnum,
@@ -132,7 +133,7 @@ fn default_log() -> HostConfigLogConfig {
 /// The environment with the container's name added, as in Mesos' Docker executor.
 fn env_list(launch: &LaunchSpec) -> Vec<String> {
     let mut env: BTreeMap<&str, &str> =
-        launch.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        launch.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).cold_collect();
     let name = container_name(&launch.task);
     env.insert("MESOS_CONTAINER_NAME", &name);
     env.into_iter().map(|(name, value)| format!("{name}={value}")).collect()

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use base::backoff::Backoff;
+use base::cold::ColdCollect;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bollard::auth::DockerCredentials;
@@ -353,7 +354,7 @@ async fn forget_deleted(api: &bollard::Docker, pulled: &PulledImages) {
     let options = ListImagesOptionsBuilder::default().all(true).build();
     match api.list_images(Some(options)).await {
         Ok(present) => {
-            let present: BTreeSet<String> = present.into_iter().map(|image| image.id).collect();
+            let present: BTreeSet<String> = present.into_iter().map(|image| image.id).cold_collect();
             pulled.retain(&present, listed_at);
         }
         Err(error) => tracing::debug!(%error, "listing the images failed"),

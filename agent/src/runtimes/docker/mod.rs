@@ -46,6 +46,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use async_trait::async_trait;
+use base::cold::ColdCollect;
 use base::ids::{TaskId, TreeId};
 use base::time::Timestamp;
 use bollard::models::{
@@ -420,7 +421,7 @@ impl DockerRuntime {
     }
 
     fn retain_known(&self, tasks: &[ObservedTask]) {
-        let keep: BTreeMap<&TaskId, ()> = tasks.iter().map(|observed| (&observed.task, ())).collect();
+        let keep: BTreeMap<&TaskId, ()> = tasks.iter().map(|observed| (&observed.task, ())).cold_collect();
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|task, _| keep.contains_key(task) || self.locks.is_held(task));
     }

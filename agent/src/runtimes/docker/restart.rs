@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use base::cold::ColdSort;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use bollard::models::{ContainerCreateBody, HostConfig};
@@ -34,7 +35,7 @@ fn bind_sources(host: &HostConfig) -> impl Iterator<Item = &Path> {
 fn links(host: &HostConfig) -> String {
     let links = bind_sources(host).flat_map(Path::ancestors).filter(|path| path.is_symlink());
     let mut links: Vec<_> = links.map(Path::to_string_lossy).collect();
-    links.sort();
+    links.cold_sort();
     links.join(":")
 }
 

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::TryLockError;
 
+use base::cold::ColdSort;
 use base::time::Timestamp;
 use spec::limits::VOLUME_COPIES_LISTED_MAX;
 use spec::task::volumes::VolumeKey;
@@ -42,7 +43,7 @@ impl Volumes {
                 }
             }
         }
-        copies.sort_by(|one, other| one.directory.cmp(&other.directory));
+        copies.cold_sort_by(|one, other| one.directory.cmp(&other.directory));
         copies.truncate(VOLUME_COPIES_LISTED_MAX);
         let is_disk_short = DiskSpace::of(&self.root)?.pressure(headroom, false) != DiskPressure::None;
         Ok(VolumeInventory { copies, is_disk_short })

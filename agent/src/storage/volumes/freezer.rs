@@ -10,6 +10,7 @@ use std::process::{ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
+use base::cold::ColdCollect;
 use base::ids::TaskId;
 use spec::task::volumes::VolumeKey;
 use system::files;
@@ -51,7 +52,7 @@ impl Freezer {
             gates.insert(key.clone(), Arc::downgrade(&gate));
             gate
         };
-        BTreeSet::from_iter(volumes).into_iter().map(gate).collect()
+        volumes.cold_collect::<BTreeSet<_>>().into_iter().map(gate).collect()
     }
 
     /// Waits until a task may start with these volumes. They are not frozen while the result lives.

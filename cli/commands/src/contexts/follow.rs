@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use api::{AgentList, MachineChange, MachineInfo, MachineList, MasterList};
+use base::cold::ColdCollect;
 use client::{MasterClient, Method};
 use tokio::time::timeout;
 
@@ -108,8 +109,9 @@ fn followed(context: &Context, list: &MachineList) -> Context {
     let Some(model) = context.masters.iter().find(is_exact) else { return new };
     let is_current = |ip| masters().any(|it| has_address(it, ip) || api_of(it).is_none());
     new.masters.retain(|endpoint| ip_of(endpoint).is_none_or(is_current));
-    let has_one_way = BTreeSet::from_iter(context.masters.iter().map(|endpoint| &endpoint.ssh)).len() == 1
-        && context.machines.is_empty();
+    let has_one_way =
+        context.masters.iter().map(|endpoint| &endpoint.ssh).cold_collect::<BTreeSet<_>>().len() == 1
+            && context.machines.is_empty();
     for (machine, api) in masters().filter_map(|machine| Some((machine, api_of(machine)?))) {
         let is_known = new.masters.iter().filter_map(ip_of).any(|ip| has_address(machine, ip));
         if !is_known && !api.ip().is_loopback() && new.masters.len() < ENDPOINTS_MAX {

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, anyhow, ensure};
+use base::cold::ColdSort;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -184,7 +185,7 @@ impl Saved {
         self.remove(&context.name);
         self.current = Some(context.name.clone());
         self.contexts.push(context);
-        self.contexts.sort_by(|a, b| a.name.cmp(&b.name));
+        self.contexts.cold_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(())
     }
 

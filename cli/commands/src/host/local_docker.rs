@@ -3,6 +3,7 @@
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
+use base::cold::ColdSort;
 use blobs::{BlockHash, Scan};
 use serde_json::{Value, json};
 use spec::task::image::{pushed_name, repository};
@@ -37,7 +38,7 @@ impl LocalImage {
     /// provenance, which differs for each build.
     pub fn content_id(&self) -> Option<String> {
         let mut contents = self.platforms().map(content_of).collect::<Option<Vec<_>>>()?;
-        contents.sort();
+        contents.cold_sort();
         Some(BlockHash::of(contents.concat().as_bytes()).to_string())
     }
 

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, bail, ensure};
 use api::{MachineInfo, MachineList, MachineState, NetworkStatus, RouteList};
+use base::cold::ColdCollect;
 use spec::wire::is_public_ip;
 
 use super::cluster::current_context;
@@ -220,7 +221,7 @@ fn peers(nodes: &[Node<'_>], of: &Node<'_>) -> Vec<IpAddr> {
 }
 
 fn describe(obstacles: &Obstacles) -> String {
-    Vec::from_iter(BTreeSet::from_iter(obstacles.values().flatten().map(String::as_str))).join("; ")
+    Vec::from_iter(obstacles.values().flatten().map(String::as_str).cold_collect::<BTreeSet<_>>()).join("; ")
 }
 
 /// Succeeds if nothing is in the way, or once the firewalls that were in the way have their rules.
@@ -285,7 +286,7 @@ fn note_published_ports(first: &Machine, machines: &[Machine]) -> anyhow::Result
             .filter(|at: &SocketAddr| !at.ip().is_loopback())
             .map(|at| format!("{}/{protocol}", at.port()))
     };
-    for port in BTreeSet::from_iter(routes.iter().filter_map(|route| port(&route.url))) {
+    for port in routes.iter().filter_map(|route| port(&route.url)).cold_collect::<BTreeSet<_>>() {
         for machine in machines.iter().filter(|machine| !machine.facts.allowed_ports.contains(&port)) {
             let rule = match machine.facts.firewall {
                 None => continue,

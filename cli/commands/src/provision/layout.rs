@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use base::cold::{ColdCollect, ColdSort};
 use spec::wire::is_public_ip;
 
 /// The masters ignore a clock that differs by more.
@@ -192,10 +193,10 @@ pub fn address_choices(machines: &[&Facts]) -> Vec<Vec<IpAddr>> {
             let family = machine.usable_addresses().into_iter().filter(|ip| ip.is_ipv4() == start.is_ipv4());
             family.min_by_key(|ip| (is_public(ip) != is_public(&start), bits(ip) ^ bits(&start)))
         });
-        nearest.collect::<Option<Vec<_>>>().filter(|ips| BTreeSet::from_iter(ips).len() == ips.len())
+        nearest.collect::<Option<Vec<_>>>().filter(|ips| ips.cold_collect::<BTreeSet<_>>().len() == ips.len())
     };
     let starts = machines.first().map(|first| first.usable_addresses()).unwrap_or_default();
     let mut choices: Vec<_> = starts.into_iter().filter_map(choice).collect();
-    choices.sort_by_key(|ips| (ips[0].is_ipv6(), ips.iter().any(is_public), !is_public(&ips[0])));
+    choices.cold_sort_by_key(|ips| (ips[0].is_ipv6(), ips.iter().any(is_public), !is_public(&ips[0])));
     choices
 }

@@ -9,6 +9,7 @@ use api::{
     AgentDetails, AgentPresence, ClusterStatus, MasterDetails, MasterRole, ProblemInfo, ProblemSeverity,
     VolumeInfo, VolumeState,
 };
+use base::cold::ColdSort;
 
 use super::layout::Facts;
 
@@ -109,7 +110,7 @@ impl ClusterView {
             steps.extend(machine.master.is_some().then_some((index, Service::Master)));
             steps.extend(machine.agent.is_some().then_some((index, Service::Agent)));
         }
-        steps.sort_by_key(|(index, service)| {
+        steps.cold_sort_by_key(|(index, service)| {
             // One that an interrupted run has left stopped comes first, since no other can be spared.
             let master = self.master_of(machines[*index]);
             (
@@ -125,7 +126,7 @@ impl ClusterView {
     pub fn rollback_order(&self, machines: &[&Facts]) -> Vec<(usize, Service)> {
         let mut steps = self.upgrade_order(machines);
         steps.retain(|(index, service)| service.is_switched(machines[*index]));
-        steps.sort_by_key(|(_, service)| *service == Service::Master);
+        steps.cold_sort_by_key(|(_, service)| *service == Service::Master);
         steps
     }
 }

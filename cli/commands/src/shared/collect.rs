@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use api::{RunDetails, RunResults, SavedTaskInfo};
+use base::cold::{ColdCollect, ColdSort};
 use base::ids::RunId;
 use client::{MasterClient, StatusCode};
 use fs_tree::ConfinedDir;
@@ -175,7 +176,7 @@ impl RunFiles {
             let earlier = Self::of_one(master, id).await?;
             let is_first = !earlier.is_rerun();
             let Self { run, saved, .. } = earlier;
-            let known: BTreeSet<_> = files.tasks().into_iter().map(|task| task.instance).collect();
+            let known: BTreeSet<_> = files.tasks().into_iter().map(|task| task.instance).cold_collect();
             files.run.tasks.extend(run.tasks.into_iter().filter(|task| !known.contains(&task.instance)));
             files.saved.tasks.extend(saved.tasks.into_iter().filter(|task| !known.contains(&task.instance)));
             files.saved.failure = files.saved.failure.take().or(saved.failure);
@@ -210,9 +211,9 @@ impl RunFiles {
     pub fn tasks(&self) -> Vec<LogTask> {
         let mut tasks: Vec<LogTask> =
             self.saved.tasks.iter().map(saved_task).chain(latest_tasks(&self.run)).collect();
-        tasks.sort_by_key(|task| split_task_id(&task.id).1);
+        tasks.cold_sort_by_key(|task| split_task_id(&task.id).1);
         let latest = tasks.into_iter().map(|task| (task.instance_id().to_owned(), task.with_container(None)));
-        latest.collect::<BTreeMap<_, _>>().into_values().collect()
+        latest.cold_collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
     /// Whether each instance gets a directory.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use api::{DeploymentRef, StreamEvent};
+use base::cold::ColdCollect;
 use client::{BodyStream, MasterClient};
 use futures_util::StreamExt;
 use serde_json::Value;
@@ -143,7 +144,7 @@ fn short_fields(event: &Value) -> String {
     let id = plan["id"].as_str().filter(|_| event["id"].is_null()).map(|id| format!("id={id}"));
     let steps = plan["steps"].as_array().into_iter().flatten();
     let actions = steps.flat_map(|step| step["actions"].as_array().into_iter().flatten());
-    let apps: BTreeSet<&str> = actions.filter_map(|action| action["app"].as_str()).collect();
+    let apps: BTreeSet<&str> = actions.filter_map(|action| action["app"].as_str()).cold_collect();
     let more = (apps.len() > APPS_NAMED_MAX).then_some("...");
     let named: Vec<&str> = apps.into_iter().take(APPS_NAMED_MAX).chain(more).collect();
     let apps = (!named.is_empty()).then(|| format!("apps={}", named.join(",")));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use api::{RunDetails, TaskList, TaskPhase};
+use base::cold::ColdSort;
 use base::ids::TaskId;
 use client::{MasterClient, RestSocket, app_path};
 use futures_util::stream::{SplitSink, SplitStream};
@@ -171,7 +172,7 @@ pub async fn running_tasks(
         }
         None => {
             let TaskList { mut tasks } = get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?;
-            tasks.sort_by_key(|task| {
+            tasks.cold_sort_by_key(|task| {
                 let passed = task.health_check_results.iter().filter(|result| result.alive).count();
                 (task.agent_silent_seconds.is_some(), task.primary != Some(true), std::cmp::Reverse(passed))
             });

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use api::{JobInfo, JobQueue, QueuedRun, RunDetails, RunTaskInfo, ScheduleInfo};
+use base::cold::ColdSort;
 use base::ids::{JobId, RunId};
 use base::time::Timestamp;
 use client::{MasterClient, Method, StatusCode};
@@ -83,7 +84,7 @@ pub fn ended_runs(job: &JobInfo) -> Vec<RunDetails> {
         ..RunDetails::default()
     });
     let mut ended: Vec<RunDetails> = finished.chain(runs_left(job, true).cloned()).collect();
-    ended.sort_by_key(|run| std::cmp::Reverse(run.completed_at));
+    ended.cold_sort_by_key(|run| std::cmp::Reverse(run.completed_at));
     ended
 }
 

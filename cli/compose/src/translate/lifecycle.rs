@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::cold::ColdCollect;
 use spec::app::{AppRestart, DependencyCondition, ReleaseOptions, RestartPolicy};
 
 use super::definition::{CheckCommand, HealthCheck};
@@ -33,7 +34,8 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
     let mut awaited = BTreeSet::new();
     for draft in drafts.iter_mut() {
         let implied = draft.app.dependencies.drain(..);
-        let mut conditions: BTreeMap<_, _> = implied.map(|id| (id, DependencyCondition::Started)).collect();
+        let mut conditions: BTreeMap<_, _> =
+            implied.map(|id| (id, DependencyCondition::Started)).cold_collect();
         for (name, dependency) in draft.service.get("depends_on").entries() {
             dependency.get("required").accept();
             let follows_anyway = draft.service.value["network_mode"] == format!("service:{name}");

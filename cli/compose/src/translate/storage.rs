@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 pub use self::folders::{KeptFolder, nested_volume};
 pub use self::named::is_deleted_by_down;
+use base::cold::ColdCollect;
+
 use super::Surroundings;
 use super::definition::{ContainerMount, SharedMount};
 use super::draft::{AppDraft, push_unique};
@@ -312,7 +314,7 @@ fn share_constraints(drafts: &mut [AppDraft<'_>]) {
     let mut groups: Vec<(BTreeSet<String>, Vec<usize>)> = Vec::new();
     for (index, draft) in drafts.iter().enumerate() {
         let mut volumes: BTreeSet<String> =
-            draft.app.shared_volumes.iter().map(|mount| mount.name.clone()).collect();
+            draft.app.shared_volumes.iter().map(|mount| mount.name.clone()).cold_collect();
         let mut members = vec![index];
         let connected: Vec<_> = groups.extract_if(.., |(other, _)| !other.is_disjoint(&volumes)).collect();
         for (other, others) in connected {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use base::cold::{ColdCollect, ColdSort};
 use base::time::Timestamp;
 use blobs::Capture;
 use rustic_core::jiff::tz::TimeZone;
@@ -141,7 +142,7 @@ impl Repository {
             let files = repository.stream_files::<SnapshotFile>()?;
             Ok(files.flatten().filter_map(|(id, file)| describe(id, &file)).collect())
         })?;
-        snapshots.sort_by_key(|snapshot| snapshot.at);
+        snapshots.cold_sort_by_key(|snapshot| snapshot.at);
         Ok(snapshots)
     }
 
@@ -196,13 +197,13 @@ impl Repository {
         at: Timestamp,
         mut files: Vec<NamedFile>,
     ) -> io::Result<u64> {
-        files.sort_by(|one, other| one.name.cmp(&other.name));
+        files.cold_sort_by(|one, other| one.name.cmp(&other.name));
         let earlier = if files.iter().any(|file| file.is_immutable) { self.snapshots()? } else { Vec::new() };
         let parent =
             earlier.into_iter().rfind(|snapshot| snapshot.subject == *subject).map(|snapshot| snapshot.id);
         let intact = parent.as_ref().and_then(|id| self.snapshot(id).ok()?.indexed_files().ok());
         let mut intact: BTreeMap<_, _> =
-            intact.into_iter().flatten().map(|node| (node.name.clone(), node)).collect();
+            intact.into_iter().flatten().map(|node| (node.name.clone(), node)).cold_collect();
         let entries = files.into_iter().filter_map(move |file| {
             let earlier = intact.remove(&file.name);
             source::file_entry(file, earlier).map(Ok)
@@ -264,7 +265,7 @@ impl Repository {
             CheckResults(vec![finding]).is_ok().map_err(|_| damaged(&text))?;
         }
         let latest: BTreeMap<_, _> =
-            self.snapshots()?.into_iter().map(|snapshot| (snapshot.subject, snapshot.id)).collect();
+            self.snapshots()?.into_iter().map(|snapshot| (snapshot.subject, snapshot.id)).cold_collect();
         fastrand::choice(latest.values()).map_or(Ok(()), |id| self.snapshot(id)?.restore_sample(SAMPLE_BYTES))
     }
 

@@ -4,6 +4,7 @@
 
 pub mod backoff;
 pub mod backup_file;
+pub mod cold;
 pub mod fence;
 pub mod hex;
 pub mod ids;

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use base::cold::ColdSort;
 use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -146,7 +147,7 @@ impl Retention {
         }
         let mut expired = Vec::new();
         for mut snapshots in series.into_values() {
-            snapshots.sort_by_key(|snapshot| Reverse(snapshot.at));
+            snapshots.cold_sort_by_key(|snapshot| Reverse(snapshot.at));
             let mut rules = [self.last.max(1), self.daily, self.weekly, self.monthly]
                 .map(|count| (count, BTreeSet::new()));
             let (newest, mut successor) = (snapshots[0].at, snapshots[0]);

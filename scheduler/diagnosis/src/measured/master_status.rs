@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::cold::ColdSort;
 use base::ids::MasterId;
 use base::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
 use disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
@@ -89,7 +90,7 @@ pub enum MasterRole {
 /// Returns by how many milliseconds the cluster's time is ahead of most of the masters' clocks, if that is more than is tolerated.
 pub fn time_ahead_millis(masters: &[MasterStatus]) -> Option<u64> {
     let mut offsets: Vec<i64> = masters.iter().filter_map(|master| master.clock_offset_millis).collect();
-    offsets.sort_unstable();
+    offsets.cold_sort();
     let ahead = u64::try_from(offsets.get(offsets.len() / 2)?.saturating_neg()).ok()?;
     (ahead > CLOCK_DIFFERENCE_SECONDS_MAX * 1000).then_some(ahead)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, JobId};
 use state::{CertificateWarning, State};
 
@@ -233,7 +234,8 @@ impl<'a> KnownCauses<'a> {
         if self.absent.is_empty() {
             return Vec::new();
         }
-        let found: BTreeSet<usize> = agents.filter_map(|agent| self.absent.get(agent).copied()).collect();
+        let found: BTreeSet<usize> =
+            agents.filter_map(|agent| self.absent.get(agent).copied()).cold_collect();
         found.into_iter().collect()
     }
 }

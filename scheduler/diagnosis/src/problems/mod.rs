@@ -24,6 +24,7 @@ mod store;
 mod visitors;
 mod volumes;
 
+use base::cold::ColdSort;
 use base::time::Timestamp;
 use planner::placement::RunReasons;
 use state::State;
@@ -119,6 +120,6 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(access::problems(view))
         .chain(channels::problems(view))
         .collect();
-    problems.sort_by_key(|problem| (problem.severity, problem.kind));
+    problems.cold_sort_by_key(|problem| (problem.severity, problem.kind));
     problems
 }

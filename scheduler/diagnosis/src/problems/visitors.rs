@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{DeploymentId, GroupId};
 use base::time::Timestamp;
 use spec::task::volumes::VolumeKey;
@@ -215,7 +216,9 @@ pub fn rollbacks_for_visitors(
             && state.maintenance_of(id).is_none()
             && state.feature_level().since_0_6()
     });
-    BTreeMap::from_iter(worse.filter_map(|(id, errors)| rollback(state.app(id)?, errors)))
+    worse
+        .filter_map(|(id, errors)| rollback(state.app(id)?, errors))
+        .cold_collect::<BTreeMap<_, _>>()
         .into_values()
         .collect()
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::cold::{ColdCollect, ColdSort};
 use base::ids::{AgentId, AppId, Owner, TaskId};
 use base::time::Timestamp;
 use planner::placement::{AgentIndex, PlanOptions, QueueReport, TaskDemand, place, placement_reason};
@@ -196,7 +197,7 @@ pub fn stays_if_drained(
     let failures = place(&mut AgentIndex::default(), &drained, &demands, options).failures;
     // Some tasks of an app may find room where others do not.
     let mut placed: BTreeMap<AppId, u32> =
-        failures.iter().map(|(app, failure)| (app.clone(), failure.placed)).collect();
+        failures.iter().map(|(app, failure)| (app.clone(), failure.placed)).cold_collect();
     let reports = failures.into_iter().map(|(app, failure)| {
         let mut report = QueueReport::new(failure.at);
         report.add_failure(&failure);
@@ -250,7 +251,7 @@ pub fn drain_wait(state: &State, app: &AppId, reports: &QueueReports) -> Option<
     let unsettled = state.unsettled_tasks(app).into_iter();
     let mut ended: Vec<(Timestamp, &Arc<Task>)> =
         unsettled.filter_map(|task| Some((drain_ends_at(state, task)?, task))).collect();
-    ended.sort_by_key(|(at, _)| *at);
+    ended.cold_sort_by_key(|(at, _)| *at);
     let (at, first, reason) =
         ended.iter().find_map(|(at, task)| Some((*at, *task, obstacle(state, task, reports)?)))?;
     // The advice names their agent.

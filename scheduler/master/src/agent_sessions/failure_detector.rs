@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use base::cold::ColdCollect;
 use base::ids::AgentId;
 use base::time::Timestamp;
 use futures_util::future::join_all;
@@ -298,7 +299,7 @@ impl FailureDetector {
         };
         let disconnected = self.disconnected_since.keys().filter(|agent| is_disconnected(agent));
         let others = self.silent_since.keys().chain(self.reported.keys()).chain(sessions.refusals.keys());
-        let agents: BTreeSet<&AgentId> = disconnected.chain(others).collect();
+        let agents: BTreeSet<&AgentId> = disconnected.chain(others).cold_collect();
         let condition = |agent: &AgentId| AgentCondition {
             silent_since: self.silent_since.get(agent).copied(),
             is_disconnected: is_disconnected(agent),

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, TaskId};
 use spec::limits::HEALTH_CHECKS_MAX;
 use spec::task::image::ImageHealth;
@@ -34,7 +35,7 @@ pub fn to_commands(agent: &AgentId, reports: Vec<TaskReport>) -> Vec<Command> {
 /// change of leader hardly any are left, however many tasks there are. `state` must contain everything
 /// acknowledged before. Another command takes back the tasks that the agent has not received and may not have any more.
 pub fn opening_commands(state: &State, agent: &AgentId, reports: Vec<TaskReport>) -> Vec<Command> {
-    let named: BTreeSet<&TaskId> = reports.iter().map(|report| &report.task).collect();
+    let named: BTreeSet<&TaskId> = reports.iter().map(|report| &report.task).cold_collect();
     // Nearly all tasks are named, and searching each among a million takes long.
     let ids = state.agents.get(agent).into_iter().flat_map(|agent| &agent.tasks);
     let unnamed: Vec<&Arc<Task>> =

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{fmt, fs, io};
 
 use arc_swap::ArcSwapOption;
+use base::cold::ColdCollect;
 use base::ids::{KeyId, MasterId};
 use base::time::Timestamp;
 use dns::names::MASTER_NAMES;
@@ -449,7 +450,7 @@ impl MasterTls {
     pub fn master_keys(&self, state: &State) -> BTreeMap<MasterId, KeyId> {
         let (authority, presented) = (self.authority(state), self.presented().masters.clone());
         let current = presented.into_iter().filter(|(_, certified)| Some(certified.authority) == authority);
-        let mut keys: BTreeMap<_, _> = current.map(|(id, certified)| (id, certified.key)).collect();
+        let mut keys: BTreeMap<_, _> = current.map(|(id, certified)| (id, certified.key)).cold_collect();
         if let Some(identity) = self.identity() {
             keys.insert(MasterId(self.number.load(Ordering::Relaxed)), identity.key);
         }

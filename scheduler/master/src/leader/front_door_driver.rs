@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, JobId, RunId};
 use futures_util::future::join_all;
 use planner::front_door::{FrontDoor, hook_variables};
@@ -60,7 +61,7 @@ async fn lead(cluster: &MasterContext) {
             join_all(state.ingress_agents().map(|agent| async {
                 is_down(cluster, &state, &agents, agent).await.then(|| agent.id.clone())
             }));
-        let down = BTreeSet::from_iter(down.await.into_iter().flatten());
+        let down = down.await.into_iter().flatten().cold_collect::<BTreeSet<_>>();
         let open = door.choose(&state, &down, cluster.elapsed());
         if open == *state.machines.open_doors
             || cluster.propose(Command::Machine(MachineCommand::OpenDoors(open))).await.is_ok()

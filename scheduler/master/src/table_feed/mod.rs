@@ -13,6 +13,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, Owner};
 use feed::{CLUSTER_SOURCE, NetworkRow};
 use planner::control::IngressBackends;
@@ -249,7 +250,7 @@ impl TableFeed {
 /// A machine that is not set up says why itself, and the others would only guess.
 fn with_unready(mut table: NetworkTable, reports: &NetworkReports) -> NetworkTable {
     let unready: BTreeSet<_> =
-        reports.values().filter(|report| !report.is_ready).filter_map(|report| report.key).collect();
+        reports.values().filter(|report| !report.is_ready).filter_map(|report| report.key).cold_collect();
     table.away.extend(
         table.machines.iter().filter(|machine| unready.contains(&machine.key)).map(|machine| machine.subnet),
     );

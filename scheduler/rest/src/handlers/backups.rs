@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use api::limits::BUCKET_CA_BYTES_MAX;
 use api::{BackupChange, BackupInfo, BackupList, BackupStatus};
 use axum::http::StatusCode;
+use base::cold::ColdCollect;
 use base::ids::AgentId;
 use base::ids::GroupId;
 use base::time::Timestamp;
@@ -261,8 +262,10 @@ async fn choose(
         .last();
     // The cluster from which this one was restored may still make backups.
     snapshots.sort_by_key(|snapshot| snapshot.origin == origin);
-    let tasks =
-        BTreeSet::from_iter(snapshots.iter().filter_map(|snapshot| backup_info(&state, snapshot).task_id));
+    let tasks = snapshots
+        .iter()
+        .filter_map(|snapshot| backup_info(&state, snapshot).task_id)
+        .cold_collect::<BTreeSet<_>>();
     if tasks.len() > 1
         || snapshots.iter().any(|snapshot| snapshot.subject.name() != snapshots[0].subject.name())
     {

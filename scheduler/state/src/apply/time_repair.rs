@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::time::Timestamp;
 use imbl::{OrdMap, Vector};
 use mutants::Mutant;
@@ -29,7 +30,7 @@ impl ApplyContext<'_> {
         }
         let slots = (0..=to.millis()).rev().map(Timestamp::from_millis);
         let moved: BTreeMap<_, _> =
-            times.into_iter().rev().zip(slots).take_while(|(time, slot)| time > slot).collect();
+            times.into_iter().rev().zip(slots).take_while(|(time, slot)| time > slot).cold_collect();
         set_back_credentials(state, to);
         TimeVisitor::new(&mut |time| *time = moved.get(time).copied().unwrap_or(*time)).state(state);
         state.now = to;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, JobId};
 use base::time::Timestamp;
 
@@ -374,7 +375,7 @@ impl State {
             let record = hosts.get(host)?;
             Some((record.order.is_none(), record.certificate.as_ref().map(|it| it.expires_at)))
         });
-        let needed: BTreeSet<&str> = needs.iter().map(|need| need.host.as_str()).collect();
+        let needed: BTreeSet<&str> = needs.iter().map(|need| need.host.as_str()).cold_collect();
         for (host, record) in hosts.iter().filter(|(host, _)| !needed.contains(&***host)) {
             found.extend(record.work_without_route(is_full, now).map(|work| (host.clone(), work)));
         }

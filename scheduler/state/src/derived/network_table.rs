@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, Owner};
 use spec::app::cluster_network::{DIRECT_PORTS_LABEL, ServiceLabel, top_level_group};
 use spec::app::routing::RouteAddress;
@@ -120,7 +121,7 @@ impl State {
     fn add_absent_machines(&self, network: &ClusterNetwork, table: &mut NetworkTable) {
         let is_absent = |agent: &Agent| agent.names_withdrawn || agent.presence == Presence::Lost;
         let present = self.agents.values().filter(|agent| !is_absent(agent));
-        let present: BTreeSet<_> = present.map(|agent| agent.info.ip).collect();
+        let present: BTreeSet<_> = present.map(|agent| agent.info.ip).cold_collect();
         for agent in self.agents.values().filter(|agent| is_absent(agent)) {
             let subnet = network.members.get(&agent.id).map(|member| member.subnet);
             table.away.extend(subnet);
@@ -184,7 +185,7 @@ impl State {
             Some((address, container))
         });
         // Sorted, so that the later of two containers with one address stays.
-        containers.collect::<BTreeSet<_>>().into_iter().collect()
+        containers.cold_collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     fn reachable_from(&self, app: &App) -> Vec<String> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, GroupId, TreeId, TreeKey};
 use base::random::splitmix64;
 use base::time::Timestamp;
@@ -170,7 +171,7 @@ impl State {
             .images
             .iter()
             .map(|(tag, image)| TreeKey { group: tag.group.clone(), tree: image.tree });
-        let mut in_use: BTreeSet<TreeKey> = tagged.collect();
+        let mut in_use: BTreeSet<TreeKey> = tagged.cold_collect();
         let mut add = |path: &str, tree: TreeId| {
             in_use.extend(self.store.tree_for(path, tree).map(|(key, _)| key.clone()))
         };

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, Owner};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
@@ -73,15 +74,16 @@ impl State {
         if let (Some(earlier), Some(network)) = (&before.network, &self.network)
             && earlier.addresses != network.addresses
         {
-            let names: BTreeSet<_> = changed_keys(&earlier.addresses, &network.addresses).collect();
+            let names: BTreeSet<_> = changed_keys(&earlier.addresses, &network.addresses).cold_collect();
             let named = self.definitions().filter(|app| {
                 AddressName::of(app).chain(AddressName::of_replicas(app)).any(|name| names.contains(&name))
             });
             owners.extend(named.map(|app| Owner::App(app.id.clone())));
         }
         // One app's route can take the place of another's.
-        let hosts: BTreeSet<&str> =
-            changed_keys(&before.certificates.hosts, &self.certificates.hosts).map(|host| &**host).collect();
+        let hosts: BTreeSet<&str> = changed_keys(&before.certificates.hosts, &self.certificates.hosts)
+            .map(|host| &**host)
+            .cold_collect();
         // A change of its segments is enough to take an app out of a Traefik's reach.
         let is_left = |state: &Self, app| {
             state.app(app).is_some_and(|entry| state.leaves_labels_to_traefik(&entry.app))
@@ -112,10 +114,10 @@ impl State {
         }
         // Rules read secrets, and the tasks of an authentication service in their top-level group.
         let secrets: BTreeSet<&str> =
-            changed_keys(&before.access.secrets, &self.access.secrets).map(|name| &**name).collect();
+            changed_keys(&before.access.secrets, &self.access.secrets).map(|name| &**name).cold_collect();
         let apps =
             owners.iter().filter_map(|owner| if let Owner::App(app) = owner { Some(app) } else { None });
-        let groups: BTreeSet<String> = apps.map(|app| top_level_group(app).to_owned()).collect();
+        let groups: BTreeSet<String> = apps.map(|app| top_level_group(app).to_owned()).cold_collect();
         for app in self.routing.with_logins.iter().filter(|_| !secrets.is_empty() || !groups.is_empty()) {
             if self.routing.routes_of(app).iter().filter_map(|route| route.options.rules.as_ref()).any(
                 |rules| {

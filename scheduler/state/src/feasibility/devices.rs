@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use base::cold::ColdCollect;
 use mutants::Mutant;
 use spec::app::devices::{Device, GPU};
 use spec::task::template::Template;
@@ -45,7 +46,7 @@ impl AgentView<'_> {
         let Allocated::Given { devices, .. } = allocated else {
             return needed.all(|(kind, count)| self.free_devices(kind).count() >= count);
         };
-        let distinct: BTreeSet<u16> = devices.iter().copied().collect();
+        let distinct: BTreeSet<u16> = devices.iter().copied().cold_collect();
         let of_kind =
             |kind: &str| devices.iter().filter(|position| self.is_of_kind(**position, kind)).count();
         let mut total = 0;

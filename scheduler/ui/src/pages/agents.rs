@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use api::UsageInfo;
+use base::cold::ColdSort;
 use base::ids::AgentId;
 use diagnosis::reasons::SuggestedCommand;
 use diagnosis::waits::{stays_because, stays_if_drained};
@@ -126,12 +127,12 @@ pub(super) fn list_page_of_agents(context: &PageContext<'_>) -> Page {
     let agents = context.state.agents.values().filter(|agent| matches(agent, &text));
     let mut agents: Vec<&Arc<Agent>> = agents.collect();
     // Agents that the chosen order does not distinguish are found by their names.
-    agents.sort_by(|one, other| one.info.hostname.cmp(&other.info.hostname));
+    agents.cold_sort_by(|one, other| one.info.hostname.cmp(&other.info.hostname));
     match query.get("sort").unwrap_or_default() {
         "host" => {}
-        "tasks" => agents.sort_by_key(|agent| Reverse(agent.tasks.len())),
-        "cpus" => agents.sort_by_key(|agent| agent.free().cpus_milli),
-        "mem" => agents.sort_by_key(|agent| agent.free().mem_mib),
+        "tasks" => agents.cold_sort_by_key(|agent| Reverse(agent.tasks.len())),
+        "cpus" => agents.cold_sort_by_key(|agent| agent.free().cpus_milli),
+        "mem" => agents.cold_sort_by_key(|agent| agent.free().mem_mib),
         _ => agents.sort_by_cached_key(|agent| severity_rank(context, agent)),
     }
     let shown = list_page(&agents, "/ui/agents", query);
@@ -264,7 +265,7 @@ fn drain_check(context: &PageContext<'_>, agent: &Agent) -> Page {
     let mut reasons: Vec<String> =
         reasons.map(|(owner, reason)| format!("{owner}, because {reason}")).collect();
     let staying = reasons.len();
-    reasons.sort();
+    reasons.cold_sort();
     reasons.dedup();
     let others = reasons.len().saturating_sub(REASONS_NAMED_MAX);
     reasons.truncate(REASONS_NAMED_MAX);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::UsageInfo;
+use base::cold::{ColdCollect, ColdSort};
 use base::ids::{AgentId, AppId, TaskId};
 use diagnosis::app_address::{address_notes, address_of, assumed_port, network_notes, shared_names};
 use diagnosis::measured::load_series::ChartRange;
@@ -396,7 +397,7 @@ fn deployment(context: &PageContext<'_>, app: &AppId) -> Markup {
     let dependency = context.state.app(app).and_then(|entry| context.state.unmet_dependency(entry));
     waits.retain(|wait| wait.app != *app && dependency.is_none_or(|entry| entry.app.id != wait.app));
     // Apps that only wait for a dependency would repeat a cause that is named already.
-    let mut named: BTreeSet<AppId> = waits.iter().map(|wait| &wait.app).chain([app]).cloned().collect();
+    let mut named: BTreeSet<AppId> = waits.iter().map(|wait| &wait.app).chain([app]).cloned().cold_collect();
     named.extend(dependency.map(|entry| entry.app.id.clone()));
     waits.retain(|wait| match &wait.reason {
         WaitReason::Dependency { app, .. } => named.insert(app.clone()),
@@ -467,7 +468,7 @@ fn changes_back(context: &PageContext<'_>, deployment: &Deployment) -> String {
 /// Names a few apps, and says how many others there are.
 pub(super) fn listed<'a>(apps: impl Iterator<Item = &'a AppId>) -> String {
     let mut apps: Vec<&str> = apps.map(AppId::as_str).collect();
-    apps.sort_unstable();
+    apps.cold_sort();
     apps.dedup();
     match apps.len() {
         0..=5 => apps.join(", "),
@@ -548,7 +549,7 @@ pub(super) fn start_number(id: &TaskId) -> Markup {
 /// Returns the tasks of an app, those first that are not as they should be.
 fn ordered_tasks<'s>(state: &'s State, app: &App) -> Vec<&'s Arc<Task>> {
     let mut tasks: Vec<&Arc<Task>> = state.tasks_of(&app.id).collect();
-    tasks.sort_by_key(|task| task.is_settled() && !task.is_outdated(app));
+    tasks.cold_sort_by_key(|task| task.is_settled() && !task.is_outdated(app));
     tasks
 }
 
@@ -594,7 +595,7 @@ fn tasks(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
 fn volumes(state: &State, app: &App) -> Markup {
     let sizes = app.persistent_volumes().map(|(path, volume)| format!("{path} ({} MiB)", volume.size));
     let sizes: Vec<String> = sizes.collect();
-    let agents: BTreeSet<&AgentId> = state.volume_claims(&app.id).map(|claim| &claim.agent).collect();
+    let agents: BTreeSet<&AgentId> = state.volume_claims(&app.id).map(|claim| &claim.agent).cold_collect();
     html! {
         @if !sizes.is_empty() {
             p data-key="volumes" {

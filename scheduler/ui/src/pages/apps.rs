@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::cold::{ColdCollect, ColdSort};
 use base::ids::{TaskId, canonical_path};
 use diagnosis::problems::{has_problem_wait, repeated_failure, serving_count};
 use diagnosis::waits::drain_wait;
@@ -356,7 +357,7 @@ fn rows<'s>(context: &PageContext<'s>, group: &'s str) -> Vec<Row<'s>> {
     let is_filtered = is_filtered(query);
     let groups = state.groups_in(group).filter(|_| !is_filtered);
     let mut groups: BTreeMap<String, GroupSummary> =
-        groups.map(|group| (group.id.to_string(), GroupSummary::EMPTY)).collect();
+        groups.map(|group| (group.id.to_string(), GroupSummary::EMPTY)).cold_collect();
     for app in below {
         let path = app.entry.app.id.as_str();
         let inner = path[group.trim_end_matches('/').len() + 1..].split_once('/');
@@ -375,10 +376,10 @@ fn rows<'s>(context: &PageContext<'s>, group: &'s str) -> Vec<Row<'s>> {
         |app: &AppSummary<'_>, part: f64| (part * 1000.0) as u64 * u64::from(app.entry.app.instances);
     let order = query.get("sort").unwrap_or_default();
     match order {
-        "changed" => apps.sort_by_key(|app| Reverse(app.entry.app.version)),
-        "restarts" => apps.sort_by_key(|app| Reverse(app.entry.restarts_after_failures())),
-        "cpus" => apps.sort_by_key(|app| Reverse(amount(app, app.entry.app.cpus))),
-        "mem" => apps.sort_by_key(|app| Reverse(amount(app, app.entry.app.mem))),
+        "changed" => apps.cold_sort_by_key(|app| Reverse(app.entry.app.version)),
+        "restarts" => apps.cold_sort_by_key(|app| Reverse(app.entry.restarts_after_failures())),
+        "cpus" => apps.cold_sort_by_key(|app| Reverse(amount(app, app.entry.app.cpus))),
+        "mem" => apps.cold_sort_by_key(|app| Reverse(amount(app, app.entry.app.mem))),
         _ => {}
     }
     let groups = groups.into_iter().map(|(id, summary)| Row::Group(id, summary));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::cold::ColdSort;
 use base::ids::{GroupId, JobId};
 use base::time::Timestamp;
 use diagnosis::problems::skip_reason;
@@ -38,7 +39,7 @@ pub(super) fn list_page_of_jobs(context: &PageContext<'_>) -> Page {
     let jobs =
         context.state.jobs.values().filter(|entry| entry.job.id.as_str().to_lowercase().contains(&text));
     let mut jobs: Vec<&Arc<JobEntry>> = jobs.collect();
-    jobs.sort_by_key(|entry| (entry.job.id.as_str() != text, !has_failed(entry)));
+    jobs.cold_sort_by_key(|entry| (entry.job.id.as_str() != text, !has_failed(entry)));
     let shown = list_page(&jobs, "/ui/jobs", context.query);
     let content = html! {
         (Masthead::named("Jobs").with_tools(html! { a.button.primary href="/ui/new-job" { "New job" } }))
@@ -240,7 +241,7 @@ fn active_run(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run, is_ope
     let mut tasks: Vec<&Arc<Task>> = context.state.tasks_of_run(id).collect();
     let running = tasks.iter().filter(|task| task.condition == Condition::Running).count();
     let rank = |task: &Task| task.identity.as_ref().map(|identity| identity.rank);
-    tasks.sort_by_key(|task| (task.condition == Condition::Running, rank(task)));
+    tasks.cold_sort_by_key(|task| (task.condition == Condition::Running, rank(task)));
     let stop = Action::new(
         "Stop",
         "Stops its tasks. The run is not retried.",
@@ -299,7 +300,7 @@ fn is_explained_by_attempt(run: &EndedRun) -> bool {
 fn attempts(context: &PageContext<'_>, info: &RunInfo, is_open: bool) -> Markup {
     let failure = info.last_failure().filter(|last| last.state != TaskState::Finished);
     let mut listed: Vec<&Arc<Attempt>> = info.attempts.iter().rev().collect();
-    listed.sort_by_key(|attempt| Some(*attempt) != failure);
+    listed.cold_sort_by_key(|attempt| Some(*attempt) != failure);
     let attempt_item = |attempt: &Arc<Attempt>| {
         let task = info.task_of(attempt);
         html! {

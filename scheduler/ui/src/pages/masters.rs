@@ -1,5 +1,6 @@
 //! The page of the masters: who leads, who votes, and how far each is.
 
+use base::cold::ColdSort;
 use diagnosis::measured::master_status::{self, MasterStatus, role_name};
 use maud::html;
 
@@ -24,7 +25,7 @@ const COLUMNS: [TableColumn; 7] = [
 /// Returns the page.
 pub(super) fn page(context: &PageContext<'_>) -> Page {
     let mut masters: Vec<&MasterStatus> = context.masters.unwrap_or_default().iter().collect();
-    masters.sort_by_key(|master| master.name());
+    masters.cold_sort_by_key(|master| master.name());
     let content = html! {
         (super::machines::heading("Masters"))
         section data-key="masters" {

@@ -1,6 +1,7 @@
 //! The page of the cluster network: its machines with their subnets, and the addresses of apps and services.
 
 use api::{NetworkAddressInfo, NetworkMachineInfo, NetworkStatus};
+use base::cold::ColdSort;
 use maud::{Markup, html};
 
 use crate::context::PageContext;
@@ -36,7 +37,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
 
 fn enabled(context: &PageContext<'_>, heading: &Masthead, network: &NetworkStatus) -> Markup {
     let mut machines: Vec<&NetworkMachineInfo> = network.machines.iter().collect();
-    machines.sort_by_key(|machine| (machine.problem.is_none(), machine.ready, &machine.host));
+    machines.cold_sort_by_key(|machine| (machine.problem.is_none(), machine.ready, &machine.host));
     let shown = list_page(&network.addresses, "/ui/network", context.query);
     let state = html! {
         (badge("green", "enabled"))

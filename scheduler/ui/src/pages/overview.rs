@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api::ClusterStatus;
+use base::cold::ColdSort;
 use base::ids::{AgentId, AppId, GroupId};
 use base::time::Timestamp;
 use diagnosis::problems::{Problem, ProblemCause, ProblemGroup, ProblemKind, Severity};
@@ -111,7 +112,7 @@ fn cause_item(context: &PageContext<'_>, group: &ProblemGroup, effects_shown: us
     let drained = (cause.cause == ProblemCause::Scheduling).then(agent).flatten();
     let mut effects = Vec::from_iter(effects);
     // The apps of a dead machine wait for what its volumes offer.
-    effects.sort_by_key(|effect| effect.kind != ProblemKind::Volume);
+    effects.cold_sort_by_key(|effect| effect.kind != ProblemKind::Volume);
     let more = effects_left_out + effects.len().saturating_sub(effects_shown);
     html! {
         li data-key=(problem_key(cause)) {
@@ -208,7 +209,7 @@ fn deployment_item(
     problems: &[ProblemGroup],
 ) -> Markup {
     let mut apps: Vec<&AppId> = deployment.actions().map(|action| &action.app).collect();
-    apps.sort_unstable();
+    apps.cold_sort();
     apps.dedup();
     let waits = deployment_waits(context.state, deployment, &context.measured.queue_reports, context.now);
     // In a chain of dependencies, the cause is the app that waits for no other.

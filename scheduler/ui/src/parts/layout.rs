@@ -1,5 +1,6 @@
 //! The frame of every page: title, navigation, search, the name of the client's access token, and how old the state is.
 
+use base::cold::ColdSort;
 use base::ids::TaskId;
 use maud::{DOCTYPE, Markup, html};
 use spec::primitives::cluster_label::ClusterLabel;
@@ -102,7 +103,7 @@ fn navigation(route: &PageRoute) -> Markup {
 /// Returns a whole page.
 pub(crate) fn frame(context: &PageContext<'_>, route: &PageRoute, page: &Page) -> String {
     let mut masters: Vec<_> = context.state.masters.values().collect();
-    masters.sort_by(|one, other| one.info.name.cmp(&other.info.name));
+    masters.cold_sort_by(|one, other| one.info.name.cmp(&other.info.name));
     let search = context.query.get("q").filter(|_| *route == PageRoute::Apps).unwrap_or_default();
     let whole = html! {
         (DOCTYPE)

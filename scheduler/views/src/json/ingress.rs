@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use api::{AcmeInfo, IngressInfo, IngressSettingsInfo, RouteCertificateInfo, RouteInfo, RouteList};
+use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use diagnosis::measured::ingresses::IngressSummary;
@@ -130,7 +131,7 @@ fn route_infos(
     // Another route of the same host may name its certificate.
     let needs = state.certificate_needs(scope(measured));
     let needs: BTreeMap<&str, &CertificateNeed> =
-        needs.iter().map(|need| (need.host.as_str(), need)).collect();
+        needs.iter().map(|need| (need.host.as_str(), need)).cold_collect();
     let front = ingresses(state, measured).find(|(_, ingress)| ingress.http.or(ingress.https).is_some());
     let info = |status: &RouteStatus| {
         let (route, is_served) = (&status.route, status.obstacle.is_none());

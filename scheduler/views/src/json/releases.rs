@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::{ChangePlan, ExpiryInfo, GroupReleaseInfo, ReleaseEffects, ReleaseList, ReleaseOrigin};
+use base::cold::ColdCollect;
 use base::ids::GroupId;
 use base::time::Timestamp;
 use imbl::ordmap::DiffItem;
@@ -92,7 +93,7 @@ pub(super) fn effects(before: &State, after: &State, plan: &ChangePlan) -> Relea
         let routes = ids()
             .filter_map(|id| state.app_by_path(id))
             .flat_map(|it| AppRouting::read(&it.app, true).routes);
-        BTreeSet::from_iter(routes.map(|route| route.address.to_string()))
+        routes.map(|route| route.address.to_string()).cold_collect::<BTreeSet<_>>()
     });
     effects.added_routes = new.difference(&old).cloned().collect();
     effects.removed_routes = old.difference(&new).cloned().collect();

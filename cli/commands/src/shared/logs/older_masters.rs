@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use api::{AppsBelow, ListedApp, OneApp};
+use base::cold::ColdSort;
 use client::{MasterClient, app_path};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -78,7 +79,7 @@ async fn last_outputs(master: &MasterClient, task: &LogTask, lines: u32) -> Opti
         let text = master.text_now(&format!("{}&timestamps=true&tail={lines}", log_path(task, file))).await?;
         timed.extend(text.lines().map(|line| (parse_line_time(line.as_bytes()).map(|(time, _)| time), file)));
     }
-    timed.sort_by_key(|(time, _)| *time);
+    timed.cold_sort_by_key(|(time, _)| *time);
     Some(timed.into_iter().rev().take(lines as usize).map(|(_, file)| file).collect())
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use api::{AppOutline, LogEntry, OneApp};
+use base::cold::ColdCollect;
 use base::ids::TaskId;
 use client::{MasterClient, StatusCode, app_path};
 use futures_util::StreamExt;
@@ -125,7 +126,7 @@ impl Scope {
         } else if let Some(run) = run_id(id) {
             let tasks = tasks_of_run(&master.get(&run_path(&run)).await.unwrap_or_default());
             let names: BTreeMap<_, _> =
-                tasks.into_iter().filter_map(|task| Some((task.id, task.instance?))).collect();
+                tasks.into_iter().filter_map(|task| Some((task.id, task.instance?))).cold_collect();
             if names.is_empty() { Self::OneInstance } else { Self::Instances(names) }
         } else if id != "/"
             && let Ok(OneApp { app }) = master.get::<OneApp<AppOutline>>(&app_path(id)).await

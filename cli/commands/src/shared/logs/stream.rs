@@ -5,6 +5,7 @@ use std::mem;
 use std::time::Instant;
 
 use anyhow::{Context, bail};
+use base::cold::ColdCollect;
 use base::time::Timestamp;
 use client::{BodyStream, MasterClient, StatusCode};
 use futures_util::StreamExt;
@@ -246,8 +247,8 @@ impl<'a> LogPrinter<'a> {
 
     async fn catch_up(&mut self) -> anyhow::Result<()> {
         let tails = self.tails.take().into_iter().flat_map(|(tails, _)| tails.into_values().flatten());
-        self.unwritten.extend(BTreeMap::from_iter(tails).into_values());
-        let listed = BTreeSet::from_iter(self.numbered.values().copied());
+        self.unwritten.extend(tails.cold_collect::<BTreeMap<_, _>>().into_values());
+        let listed = self.numbered.values().copied().cold_collect::<BTreeSet<_>>();
         for place in 0..self.logs.len() {
             if !listed.contains(&place) && !self.logs[place].has_ended {
                 let name = self.name(&self.logs[place].announced);

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use base::cold::ColdSort;
 use base::ids::{GroupId, TreeId, TreeKey};
 use blobs::{IgnoredFiles, Scan, ScanMode};
 use client::MasterClient;
@@ -186,7 +187,7 @@ fn note_ignored(ignored: &IgnoredFiles) {
         terminal::print_error(&format!("note: --workdir goes by the ignore files alone: {failure}"));
     }
     let mut paths = Vec::from_iter(&ignored.paths);
-    paths.sort_by_key(|path| path.iter().count());
+    paths.cold_sort_by_key(|path| path.iter().count());
     let names: Vec<_> = paths.iter().take(IGNORED_SHOWN).map(|path| path.to_string_lossy()).collect();
     let more = match paths.len() {
         0 => return,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use api::{AgentList, AgentPlatform, ImageList, PushedImageInfo, ReleasedImage};
+use base::cold::ColdCollect;
 use base::ids::GroupId;
 use client::{MasterClient, Method};
 use serde_json::Value;
@@ -51,7 +52,7 @@ impl LocalImages {
         let mut uploaded = Vec::new();
         let parts = parts_of(document).into_iter();
         let used = parts.filter_map(|part| Some((part.image(document)?, part.owner)));
-        let used: BTreeSet<(&str, GroupId)> = used.filter(|(name, _)| is_pushable(name)).collect();
+        let used: BTreeSet<(&str, GroupId)> = used.filter(|(name, _)| is_pushable(name)).cold_collect();
         if used.is_empty() {
             return Ok(uploaded);
         }

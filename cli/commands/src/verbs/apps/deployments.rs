@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{DeploymentInfo, DeploymentResult, QueuedRun, WaitInfo, WaitKind};
+use base::cold::ColdSort;
 use base::time::Timestamp;
 use client::{MasterClient, Method, app_path};
 
@@ -168,7 +169,9 @@ fn queue_lines(items: &[QueuedApp], runs: &BTreeMap<String, QueuedRun>, now: Tim
         ([id.clone(), paint(YELLOW, "1"), since, "-".to_owned()], &run.reason, run.standing.as_ref())
     });
     let mut waiting: Vec<_> = apps.chain(runs).collect();
-    waiting.sort_by_key(|(.., standing)| standing.and_then(|standing| standing.position).unwrap_or(u64::MAX));
+    waiting.cold_sort_by_key(|(.., standing)| {
+        standing.and_then(|standing| standing.position).unwrap_or(u64::MAX)
+    });
     let mut rows = table(&["APP OR RUN", "WAITING", "SINCE", "BACK-OFF"]);
     for (cells, reason, standing) in waiting {
         rows.add_row(cells);

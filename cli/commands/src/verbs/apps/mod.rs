@@ -12,6 +12,7 @@ use api::{
     AppOutline, AppStatus, AppsBelow, DeploymentInfo, DeploymentResult, FailureInfo, ListedApp, OneApp,
     VersionStatus, WaitInfo,
 };
+use base::cold::ColdCollect;
 use base::time::Timestamp;
 use client::{ClientError, MasterClient, Method, StatusCode, app_path};
 use serde_json::{Value, json};
@@ -86,9 +87,9 @@ fn app_lines(
         waits.entry(&wait.app).or_insert(wait);
     }
     let queued = queue.iter().filter(|item| item.reason.is_some());
-    let queued: BTreeMap<&String, &QueuedApp> = queued.map(|item| (&item.app.id, item)).collect();
+    let queued: BTreeMap<&String, &QueuedApp> = queued.map(|item| (&item.app.id, item)).cold_collect();
     let stopped = deployments.iter().filter(|one| stopping_failure(one).is_some());
-    let stopped: BTreeSet<&String> = stopped.map(|one| &one.id).collect();
+    let stopped: BTreeSet<&String> = stopped.map(|one| &one.id).cold_collect();
     for app in apps {
         let AppOutline { id, cpus, mem, .. } = &app.definition;
         let reasons = wait_reasons(app, queued.get(id).copied(), waits.get(id).copied());

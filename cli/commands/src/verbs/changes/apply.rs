@@ -10,6 +10,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use api::{JobInfo, JobPlan, Rejections};
+use base::cold::ColdCollect;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
 use spec::job::TEMPORARY_LABEL;
@@ -218,7 +219,7 @@ async fn name_without_file(master: &MasterClient, pruning_path: &str, documents:
 /// Names the jobs that have no file. The masters do not remember which jobs came from the folder, so these jobs may belong to
 /// other users, and all of them stay.
 async fn name_other_jobs(master: &MasterClient, jobs: &[SourcedDefinition]) {
-    let own: BTreeSet<String> = jobs.iter().map(|job| text(job.json["id"].as_str())).collect();
+    let own: BTreeSet<String> = jobs.iter().map(|job| text(job.json["id"].as_str())).cold_collect();
     // Without an answer none is named, as above.
     let saved: Vec<JobInfo> = master.get("/v1/jobs").await.unwrap_or_default();
     let is_kept = |job: &JobInfo| job.labels.get(TEMPORARY_LABEL).is_none_or(|label| label != "true");

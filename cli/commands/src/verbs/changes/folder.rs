@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
+use base::cold::ColdSort;
 use spec::reader::{self, SourceNode};
 
 use super::deploy;
@@ -44,7 +45,7 @@ fn paths_in(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(folder).with_context(cannot_read)?;
     let mut entries = entries.collect::<Result<Vec<_>, _>>().with_context(cannot_read)?;
     entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
-    entries.sort_by_key(std::fs::DirEntry::file_name);
+    entries.cold_sort_by_key(std::fs::DirEntry::file_name);
     let mut paths = Vec::new();
     for entry in entries {
         let path = entry.path();

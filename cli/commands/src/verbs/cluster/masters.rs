@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail};
 use api::{Confirmation, MasterDetails, MasterList, MasterRole};
+use base::cold::ColdSort;
 use client::{MasterClient, Method};
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};
@@ -66,7 +67,7 @@ async fn check_reachable(client: &MasterClient, listed: &mut Value) {
 
 fn master_lines(mut answer: MasterList) -> Vec<String> {
     let mut rows = table(&["MASTER", "ID", "ROLE", "REACHABLE", "BEHIND", "DISK", "HTTP", "VERSION"]);
-    answer.masters.sort_by_key(|master| (master.name.clone(), master.id));
+    answer.masters.cold_sort_by_key(|master| (master.name.clone(), master.id));
     for master in &answer.masters {
         rows.add_row([
             text(master.name.as_ref()),

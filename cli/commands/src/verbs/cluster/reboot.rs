@@ -13,6 +13,7 @@ use api::{
     AgentDetails, AgentList, ForecastList, LossOutcome, MachineInfo, MachineState, MasterDetails, MasterList,
     OneAgent, SchedulingState, VolumeInfo,
 };
+use base::cold::ColdSort;
 use base::ids::TaskId;
 use client::{MasterClient, Method};
 use serde::Deserialize;
@@ -80,7 +81,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RebootArgs) -> an
     let mut machines = choose(&known, &agents, &args.machines)?;
     let unfinished = machines.iter().copied().find(|machine| is_unfinished(machine));
     let (_, masters) = whole_cluster(master, unfinished).await.context("nothing was rebooted")?;
-    machines.sort_by_key(|machine| (!is_unfinished(machine), leads(&masters, machine)));
+    machines.cold_sort_by_key(|machine| (!is_unfinished(machine), leads(&masters, machine)));
     for machine in &machines {
         remote(machine, BOOT_ID).await.context("nothing was rebooted")?;
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::anyhow;
 use api::NetworkStatus;
+use base::cold::ColdCollect;
 use client::{ClientError, ErrorResponse, MasterClient, Method, StatusCode};
 use compose::Project;
 use compose::translate::Translation;
@@ -23,7 +24,7 @@ pub async fn require_current_agents(master: &MasterClient, services: &[Value]) -
     const PROTOCOL: u16 = 10;
     let tasks =
         services.iter().filter(|app| app["restartInPlace"] != true).filter_map(|app| app["tasks"].as_array());
-    for id in BTreeSet::from_iter(tasks.flatten().filter_map(|task| task["slaveId"].as_str())) {
+    for id in tasks.flatten().filter_map(|task| task["slaveId"].as_str()).cold_collect::<BTreeSet<_>>() {
         let api::OneAgent { agent } = master.get(&format!("/v2/agents/{id}")).await?;
         anyhow::ensure!(
             spec::wire::spoken::speaks(&agent.version, PROTOCOL),
@@ -48,7 +49,7 @@ pub async fn check(
         apps.iter().map(|app| json!(app)).chain(emptied.clone()).collect::<Value>()
     };
     let stored: BTreeSet<String> =
-        deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name).collect();
+        deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name).cold_collect();
     let (mut apps, group) = (translation.apps.clone(), compose::translate::group_id(&project.name));
     let mut errors = Vec::new();
     // Without the right to ask, the deployment itself says what it waits for.

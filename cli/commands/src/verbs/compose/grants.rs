@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 
 use anyhow::anyhow;
 use api::{CallerInfo, CallerRole};
+use base::cold::ColdCollect;
 use client::{MasterClient, Method};
 use serde_json::{Value, json};
 use spec::{Grant, MissingGrant};
@@ -57,7 +58,7 @@ impl Needs {
 
     /// A token for a pattern of groups asks for the whole pattern, so that one grant serves all of its previews.
     fn commands(&self, token_group: &str) -> Vec<String> {
-        let groups: BTreeSet<&str> = self.grants.iter().map(|missing| missing.group.as_str()).collect();
+        let groups: BTreeSet<&str> = self.grants.iter().map(|missing| missing.group.as_str()).cold_collect();
         let policies = groups.into_iter().map(|group| {
             let grants = self.grants.iter().filter(|missing| missing.group == group);
             let options: Vec<String> = grants.map(|missing| missing.grant.to_string()).collect();

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use api::{ImageList, PushedImageInfo, ResolvedImage};
+use base::cold::ColdCollect;
 use base::ids::GroupId;
 use base::time::Timestamp;
 use client::{ClientError, MasterClient, Method, StatusCode};
@@ -345,7 +346,7 @@ pub async fn remove(
         .then(|| pushed_name(name))
     });
     let pushed = master.get::<ImageList>(PATH).await?.images;
-    for name in names.collect::<BTreeSet<_>>() {
+    for name in names.cold_collect::<BTreeSet<_>>() {
         let is_pushed = pushed.iter().any(|image| image.group == *group && image.name == name);
         if is_pushed {
             master.execute(Method::DELETE, &format!("{PATH}/{name}?group={group}"), None).await?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
 use api::{AppList, TaskInfo};
+use base::cold::ColdCollect;
 use client::MasterClient;
 use compose::Options;
 use compose::translate::PROJECT_LABEL;
@@ -156,7 +157,9 @@ fn plain(value: &Value) -> String {
 }
 
 fn distinct(records: &[Value], key: &str) -> Listing {
-    Listing::Lines(Vec::from_iter(BTreeSet::from_iter(records.iter().map(|record| plain(&record[key])))))
+    Listing::Lines(Vec::from_iter(
+        records.iter().map(|record| plain(&record[key])).cold_collect::<BTreeSet<_>>(),
+    ))
 }
 
 fn formatted<const N: usize>(

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use anyhow::{Context, anyhow};
+use base::cold::ColdCollect;
 use compose::translate::definition::{AppDefinition, Files};
 use compose::translate::{LocalPath, Surroundings, Translation, Untranslatable};
 use compose::{Options, Project};
@@ -174,7 +175,9 @@ pub fn owner_of_files(app: &AppDefinition, project: &Path) -> Option<String> {
             return Some(format!("{}:{}", found.uid(), found.gid()));
         }
         let inner = found.is_dir().then(|| fs::read_dir(&path).ok()).flatten().into_iter().flatten();
-        open.extend(BTreeSet::from_iter(inner.flatten().map(|entry| entry.path())).into_iter().rev());
+        open.extend(
+            inner.flatten().map(|entry| entry.path()).cold_collect::<BTreeSet<_>>().into_iter().rev(),
+        );
     }
     None
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use api::{MasterList, NetworkAddressInfo, NetworkStatus, RouteList};
+use base::cold::ColdCollect;
 use client::MasterClient;
 use compose::translate::definition::{AppDefinition, Route};
 use compose::translate::{PROJECT_LABEL, Translation, runs_traefik};
@@ -108,12 +109,12 @@ async fn avoid_masters(master: &MasterClient, published: &BTreeSet<(u16, u16, bo
         masters.iter().any(|master| has(&master.dns) || is_tcp && (has(&master.http) || has(&master.rpc)))
     };
     let clashes = published.iter().filter(|(_, port, is_tcp)| is_of_masters(*port, *is_tcp));
-    let clashes: BTreeMap<u16, u16> = clashes.map(|(written, port, _)| (*written, *port)).collect();
+    let clashes: BTreeMap<u16, u16> = clashes.map(|(written, port, _)| (*written, *port)).cold_collect();
     if clashes.is_empty() {
         return Ok(());
     }
     let RouteList { routes, .. } = master.get("/v1/routes").await?;
-    let mut taken: BTreeSet<u16> = routes.iter().filter_map(|route| port_of(&route.url)).collect();
+    let mut taken: BTreeSet<u16> = routes.iter().filter_map(|route| port_of(&route.url)).cold_collect();
     taken.extend(published.iter().map(|(_, port, _)| port));
     let mut words: Vec<String> =
         std::env::args_os().skip(1).map(|word| quote(&word.to_string_lossy()).to_string()).collect();
@@ -180,11 +181,11 @@ fn separations(apps: &[NetworkAddressInfo], project: &str, group: &str) -> Vec<S
     };
     let (own, others): (Vec<_>, Vec<_>) = apps.iter().partition(|app| group_of(app) == group);
     let segments: BTreeMap<_, _> =
-        own.into_iter().flat_map(|app| app.segments.iter().map(move |name| (name, app))).collect();
+        own.into_iter().flat_map(|app| app.segments.iter().map(move |name| (name, app))).cold_collect();
     let mut warnings = Vec::new();
     for (name, own) in segments {
         let on_it = others.iter().filter(|app| app.segments.contains(name));
-        let neighbours: BTreeMap<_, _> = on_it.map(|app| (group_of(app), *app)).collect();
+        let neighbours: BTreeMap<_, _> = on_it.map(|app| (group_of(app), *app)).cold_collect();
         // A connection in one direction shows that somebody has decided, as for a proxy and the apps behind it.
         if neighbours.iter().any(|(other, app)| admits(own, *other) || admits(app, group)) {
             continue;

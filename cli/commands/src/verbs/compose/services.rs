@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use api::{AppInfo, TaskInfo, TaskPhase};
+use base::cold::ColdSort;
 use client::MasterClient;
 use compose::Options;
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL};
@@ -80,7 +81,7 @@ pub fn all_of(deployed: &DeployedProject) -> anyhow::Result<Vec<Service>> {
 /// Returns the tasks of a service in the order of their numbers.
 pub fn containers(service: &Service) -> Vec<&TaskInfo> {
     let mut tasks: Vec<_> = service.tasks.iter().flatten().collect();
-    tasks.sort_by_key(|task| (task.state() == TaskPhase::Killing, task.index, &task.id));
+    tasks.cold_sort_by_key(|task| (task.state() == TaskPhase::Killing, task.index, &task.id));
     tasks
 }
 
@@ -120,7 +121,7 @@ pub async fn replicas(
         tasks = vec![found.with_context(|| format!("the service {name} has no container {index}"))?.0];
     }
     tasks.retain(|task| state_of(task) != DockerState::Created);
-    tasks.sort_by_key(|task| {
+    tasks.cold_sort_by_key(|task| {
         (
             state_of(task) != DockerState::Running,
             task.agent_silent_seconds.is_some(),

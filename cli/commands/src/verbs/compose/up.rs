@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use api::{ReleaseDocument, ReleaseEffects, ReleasePlan, RouteInfo, TaskPhase};
+use base::cold::ColdCollect;
 use base::time::Timestamp;
 use client::MasterClient;
 use compose::Project;
@@ -203,7 +204,7 @@ pub async fn run(
     // A container that exits from here on has had its run.
     let has_stopped = |app: &&services::Service| app.tasks.iter().flatten().any(is_stopped);
     let stopped = ended.iter().filter(has_stopped).map(|app| app.definition.id.clone());
-    let stopped = BTreeSet::from_iter(stopped.filter(|id| selected.contains(id)));
+    let stopped = stopped.filter(|id| selected.contains(id)).cold_collect::<BTreeSet<_>>();
     // Nothing waits for such a service, so it may be a server that was shut down. Its start is a deployment of its own, which comes
     // before the release unless it has to wait for that.
     ended.retain(|app| {

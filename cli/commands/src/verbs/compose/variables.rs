@@ -5,6 +5,7 @@ use std::path::{Component, Path};
 
 use anyhow::{Context, ensure};
 use api::{VariableChanges, VariableList};
+use base::cold::ColdCollect;
 use client::{MasterClient, Method, StatusCode};
 use compose::Options;
 use compose::translate::group_id;
@@ -90,7 +91,7 @@ fn key(file: &Path, name: &str) -> String {
 
 fn list(output: Output, list: VariableList, shows_values: bool, group: &str) -> anyhow::Result<()> {
     let shown = list.variables.into_iter().map(|(name, value)| (name, Some(value).filter(|_| shows_values)));
-    let shown = BTreeMap::from_iter(shown);
+    let shown = shown.cold_collect::<BTreeMap<_, _>>();
     if output == Output::Json {
         return print_json(&json!({"variables": shown}));
     }

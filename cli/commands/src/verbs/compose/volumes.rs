@@ -13,6 +13,7 @@ use std::io::{self, IsTerminal};
 
 use anyhow::Context;
 use api::{VolumeInfo, VolumeList};
+use base::cold::{ColdCollect, ColdSort};
 use client::{MasterClient, Method};
 use compose::Project;
 use compose::translate::definition::{AppDefinition, Files, SharedMount};
@@ -120,7 +121,7 @@ pub async fn plan(
     // Inner folders come first: once an outer volume exists, they would count as parts of it.
     let mut kept =
         Vec::from_iter(translation.storage.folders.iter().filter(|(name, _)| is_mounted(translation, name)));
-    kept.sort_by(|(_, one), (_, other)| other.path.cmp(&one.path));
+    kept.cold_sort_by(|(_, one), (_, other)| other.path.cmp(&one.path));
     for (name, folder) in kept {
         if folder.found == LocalPath::Absent && name.starts_with("dir.") {
             note(&format!(
@@ -174,7 +175,7 @@ fn note_ties(translation: &Translation) {
         translation.apps.iter().filter(|(_, app)| !app.shared_volumes.is_empty()).map(|(service, app)| {
             format!(
                 "{service} ({})",
-                Vec::from_iter(BTreeSet::from_iter(app.shared_volumes.iter().map(shown))).join(", ")
+                Vec::from_iter(app.shared_volumes.iter().map(shown).cold_collect::<BTreeSet<_>>()).join(", ")
             )
         });
     let tied = Vec::from_iter(tied).join(", ");
@@ -301,7 +302,9 @@ fn joint_needs(translation: &Translation, name: &str) -> Option<AppDefinition> {
         shares_machine: apps.iter().any(|app| app.shares_machine),
         cpus: sum(|app| app.cpus),
         mem: sum(|app| app.mem),
-        constraints: Vec::from_iter(BTreeSet::from_iter(apps.iter().flat_map(|app| app.constraints.clone()))),
+        constraints: Vec::from_iter(
+            apps.iter().flat_map(|app| app.constraints.clone()).cold_collect::<BTreeSet<_>>(),
+        ),
         port_definitions: Some([]),
         shared_volumes: names.into_iter().map(mount).collect(),
         ..AppDefinition::default()

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Context;
 use api::{RunDetails, RunPhase, RunSummary, UsageReport};
+use base::cold::ColdCollect;
 use client::MasterClient;
 use serde_json::Value;
 
@@ -65,7 +66,7 @@ pub async fn runs(master: &MasterClient, output: Output, args: &RunsArgs) -> any
 /// Names the first machine of a run, and counts the others.
 fn hosts(run: &RunDetails) -> String {
     let tasks = run.tasks.iter().filter(|task| task.completed_at.is_none() || run.completed_at.is_some());
-    let hosts: BTreeSet<&String> = tasks.filter_map(|task| task.host.as_ref()).collect();
+    let hosts: BTreeSet<&String> = tasks.filter_map(|task| task.host.as_ref()).cold_collect();
     match hosts.len() {
         0 | 1 => text(hosts.first()),
         count => format!("{} +{}", text(hosts.first()), count - 1),

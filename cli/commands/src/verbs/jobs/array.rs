@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use api::limits::BODY_BYTES_MAX;
 use api::{ArrayInfo, RunDetails, RunTaskInfo, TaskPhase};
+use base::cold::ColdCollect;
 use base::ids::RunId;
 use client::{MasterClient, StatusCode};
 use futures_util::{StreamExt, stream};
@@ -230,7 +231,7 @@ impl<'a> IndexResults<'a> {
         if args.collect.is_empty() {
             return problems;
         }
-        let failed: BTreeSet<String> = array.failed_indexes.iter().copied().map(index_name).collect();
+        let failed: BTreeSet<String> = array.failed_indexes.iter().copied().map(index_name).cold_collect();
         let is_success = |task: &RunTaskInfo| task.status() == TaskPhase::Finished;
         // The latest attempt of an index is listed last.
         let named = run.tasks.iter().rev().filter_map(|task| Some((task.instance.as_ref()?, task)));

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use api::{ResultsBudget, RunDetails, RunPhase, RunResults, TaskPhase};
+use base::cold::{ColdCollect, ColdSort};
 use base::ids::RunId;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
@@ -64,7 +65,7 @@ pub(super) async fn add_options(
             .context("results")?
             .unwrap_or_default();
         let paths: BTreeSet<String> =
-            results.paths.into_iter().chain(collect.iter().map(|path| shown_path(path))).collect();
+            results.paths.into_iter().chain(collect.iter().map(|path| shown_path(path))).cold_collect();
         results.paths = paths.into_iter().collect();
         results.keep_seconds = keep.unwrap_or(results.keep_seconds);
         job["results"] = json!(results);
@@ -196,14 +197,14 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
         let mut paths = args.paths.clone();
         if paths.is_empty() {
             paths.extend(saved.paths.iter().filter_map(|path| sandbox_path(path)));
-            let stored: BTreeSet<&String> = saved.tasks.iter().map(|task| &task.id).collect();
+            let stored: BTreeSet<&String> = saved.tasks.iter().map(|task| &task.id).cold_collect();
             // A task without any output has no record.
             let with_output: Vec<_> = tasks
                 .iter()
                 .filter(|task| saved.failure.is_some() || stored.contains(&task.id))
                 .cloned()
                 .collect();
-            let last = BTreeSet::from_iter(tasks.iter().map(|task| &task.id));
+            let last = tasks.iter().map(|task| &task.id).cold_collect::<BTreeSet<_>>();
             let earlier =
                 Vec::from_iter(saved.tasks.iter().filter(|task| !last.contains(&task.id)).map(saved_task));
             for task in &run.tasks {
@@ -303,7 +304,7 @@ pub async fn attach(master: &MasterClient, output: Output, run: &str) -> anyhow:
 /// Prints the output of all attempts from the store.
 async fn print_saved(master: &MasterClient, output: Output, saved: &RunResults) -> anyhow::Result<()> {
     let mut tasks: Vec<LogTask> = saved.tasks.iter().map(saved_task).collect();
-    tasks.sort_by_key(|task| (split_task_id(&task.id).1, task.instance.clone()));
+    tasks.cold_sort_by_key(|task| (split_task_id(&task.id).1, task.instance.clone()));
     let dir = tempfile::tempdir()?;
     for (number, task) in tasks.iter().enumerate() {
         for file in LogFile::ALL {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use api::{CallerInfo, Rejections, RunDetails, RunParameters, RunPhase};
+use base::cold::ColdCollect;
 use base::ids::RunId;
 use client::{MasterClient, Method, StatusCode};
 use futures_util::FutureExt;
@@ -202,7 +203,7 @@ fn parameters_of(args: &RunArgs) -> RunParameters {
         .iter()
         .filter(|_| args.command.is_empty() || args.results.resume.is_some())
         .cloned()
-        .collect();
+        .cold_collect();
     RunParameters { env, resume: args.results.resume.clone(), ..RunParameters::default() }
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use api::{RunDetails, RunTaskInfo, TaskPhase};
+use base::cold::{ColdCollect, ColdSort};
 use base::ids::RunId;
 use client::{BodyStream, MasterClient, StatusCode};
 use futures_util::StreamExt;
@@ -148,12 +149,12 @@ fn spool_path(task: &LogTask, after: u64, follow: bool) -> String {
 fn new_tasks(run: &RunDetails, known: &BTreeSet<String>) -> Vec<LogTask> {
     let mut tasks = commands_of(run);
     tasks.retain(|task| !known.contains(&task.id));
-    let listed: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).collect();
+    let listed: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).cold_collect();
     let is_new = |task: &LogTask| !known.contains(&task.id) && !listed.contains(&task.id);
     let earlier = |task: &LogTask| std::iter::successors(task.attempt_before(), LogTask::attempt_before);
     let unlisted: Vec<LogTask> = tasks.iter().flat_map(|task| earlier(task).take_while(is_new)).collect();
     tasks.extend(unlisted);
-    tasks.sort_by_key(|task| split_task_id(&task.id).1);
+    tasks.cold_sort_by_key(|task| split_task_id(&task.id).1);
     tasks
 }
 
@@ -315,7 +316,7 @@ impl RunPrinter<'_> {
         self.last_tasks.borrow_mut().extend(tasks.iter().map(|task| (task.instance.clone(), task.clone())));
         let failed = tasks_of_run(&run).into_iter().filter(|task| is_auxiliary(task.container.as_deref()));
         tasks.extend(failed.filter(|task| self.with_failed_container.borrow_mut().insert(task.id.clone())));
-        tasks.sort_by_key(|task| split_task_id(&task.id).1);
+        tasks.cold_sort_by_key(|task| split_task_id(&task.id).1);
         self.queue.borrow_mut().waiting.extend(tasks.into_iter().map(|task| (task, None)));
         let has_run = |task: &&RunTaskInfo| {
             task.status() == TaskPhase::Running

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use base::cold::ColdSort;
 use base::ids::GroupId;
 use base::time::Timestamp;
 use serde_json::Value;
@@ -307,7 +308,7 @@ impl Resolver<'_> {
         let paths: Vec<String> = given.iter().map(absolute).collect();
         self.found.extend(validate::group_dependencies(&at, &paths));
         let mut ids: Vec<GroupId> = paths.iter().filter_map(|path| GroupId::parse(path).ok()).collect();
-        ids.sort_unstable();
+        ids.cold_sort();
         ids.dedup();
         Some(ids)
     }

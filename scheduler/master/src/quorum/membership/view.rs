@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use base::cold::ColdCollect;
 use base::ids::MasterId;
 use consensus::{CommitStats, LoopStats, MemberProgress, RaftStatus};
 use diagnosis::measured::master_status::{self, LogStats, MasterRole, MasterStatus};
@@ -101,7 +102,7 @@ impl<'a> MembershipView<'a> {
 /// Lists every master that the state or the group knows, by id.
 pub(super) fn list_masters(view: &MembershipView<'_>) -> Vec<MasterStatus> {
     let members = &view.status.members;
-    let mut all: BTreeSet<u64> = view.state.masters.keys().map(|id| id.0).collect();
+    let mut all: BTreeSet<u64> = view.state.masters.keys().map(|id| id.0).cold_collect();
     all.extend(members.voters.iter().chain(&members.outgoing).chain(&members.learners));
     all.into_iter().map(|id| status(view, id)).collect()
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use actions::Agenda;
 pub use actions::{Action, Slot};
+use base::cold::ColdCollect;
 use base::ids::AgentId;
 use base::time::Timestamp;
 use changes::Seen;
@@ -295,7 +296,7 @@ impl Reconciler {
             .map(|command| (Slot::Claim(command.volume.clone()), Action::Propose(Command::Volume(command))));
         let moves =
             work.moves.into_iter().map(|(id, volume)| (Slot::Transfer(id), Action::Transfer { volume, id }));
-        let wanted: BTreeMap<_, _> = commands.chain(moves).collect();
+        let wanted: BTreeMap<_, _> = commands.chain(moves).cold_collect();
         let slots = Slot::Claim(VolumeKey::first_of(""))..=Slot::Transfer(u64::MAX);
         self.agenda.withdraw_others(slots, |slot| wanted.contains_key(slot));
         wanted.into_iter().for_each(|(slot, action)| self.agenda.want(slot, action, Duration::ZERO));

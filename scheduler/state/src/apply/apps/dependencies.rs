@@ -17,6 +17,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId, canonical_path};
 use spec::app::App;
 
@@ -276,7 +277,7 @@ fn adds_dependency(changed: &ChangedApp) -> bool {
     if changed.app.dependencies == original.dependencies {
         return false;
     }
-    let before: BTreeSet<&String> = original.dependencies.iter().collect();
+    let before: BTreeSet<&String> = original.dependencies.iter().cold_collect();
     !changed.app.dependencies.iter().all(|path| before.contains(path))
 }
 

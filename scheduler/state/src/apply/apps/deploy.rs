@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, DeploymentId, GroupId, TaskId};
 use base::time::Timestamp;
 use spec::app::{App, VersionInfo};
@@ -262,7 +263,7 @@ impl ApplyContext<'_> {
         // Tasks of a removed app may still run when it is created anew. Its new entry does not count them yet.
         let may_have_tasks = kind == ChangeKind::Created || entry.has_tasks();
         let tasks = may_have_tasks.then(|| self.state.tasks_of(&entry.app.id)).into_iter().flatten();
-        let in_use: BTreeSet<Timestamp> = tasks.map(|task| task.app.version).collect();
+        let in_use: BTreeSet<Timestamp> = tasks.map(|task| task.app.version).cold_collect();
         let AppEntry { stable_version, earlier_stable, versions, .. } = entry;
         versions.drop_oldest(oldest_count, |version| {
             let is_needed = *stable_version == Some(version) || in_use.contains(&version);
@@ -567,7 +568,7 @@ fn originals(state: &State, changed: &[ChangedApp], removed: &[AppId]) -> Origin
 fn pods(state: &State, changed: &[ChangedApp], removed: &[AppId]) -> Arc<[AppId]> {
     let changed = changed.iter().filter(|changed| action_kind(changed).is_some()).map(|changed| &changed.app);
     let apps = changed.chain(removed.iter().filter_map(|id| Some(&state.app(id)?.app)));
-    shared(apps.filter(|app| app.is_pod()).map(|app| app.id.clone()).collect::<BTreeSet<_>>())
+    shared(apps.filter(|app| app.is_pod()).map(|app| app.id.clone()).cold_collect::<BTreeSet<_>>())
 }
 
 /// A definition that is about to be stored.

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, DeploymentId, GroupId};
 
 use super::groups::ResolvedDeploy;
@@ -178,7 +179,7 @@ impl ApplyContext<'_> {
 
 /// Returns for which of these deployments another one waits: the first [`AWAITED_MAX`], in order of their ids.
 fn awaited_of(deployments: impl Iterator<Item = DeploymentId>) -> Arc<[DeploymentId]> {
-    let ids: BTreeSet<DeploymentId> = deployments.collect();
+    let ids: BTreeSet<DeploymentId> = deployments.cold_collect();
     ids.into_iter().take(AWAITED_MAX).collect()
 }
 
@@ -192,7 +193,7 @@ pub(in crate::apply) fn remainders(
         return BTreeMap::new();
     }
     let changed: BTreeSet<&AppId> =
-        steps.iter().flat_map(|step| &step.actions).map(|action| &action.app).collect();
+        steps.iter().flat_map(|step| &step.actions).map(|action| &action.app).cold_collect();
     let cancelled = cancelled.iter().filter_map(|id| state.deployments.get(id));
     cancelled.filter_map(|one| Some((one.id, remainder(state, one, &changed)?))).collect()
 }
@@ -207,7 +208,7 @@ fn remainder(state: &State, cancelled: &Deployment, changed: &BTreeSet<&AppId>) 
             && state.app(&action.app).is_some_and(|entry| is_left_to_replace(state, entry))
     };
     let actions = cancelled.steps.iter().skip(cancelled.current_step).flat_map(|step| &step.actions);
-    let left: BTreeSet<&AppId> = actions.filter(is_left).map(|action| &action.app).collect();
+    let left: BTreeSet<&AppId> = actions.filter(is_left).map(|action| &action.app).cold_collect();
     if left.is_empty() {
         return None;
     }

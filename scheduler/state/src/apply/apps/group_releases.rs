@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::GroupId;
 use mutants::Mutant;
 use spec::app::StoredApp;
@@ -33,7 +34,7 @@ impl ApplyContext<'_> {
             new_expiry = Some((self.state.expiry_after(&group, lifetime, change.deploy.id)?, group));
         }
         let mut groups: BTreeSet<GroupId> =
-            parts.jobs.iter().flat_map(|job| recording_groups(&job.id.path())).collect();
+            parts.jobs.iter().flat_map(|job| recording_groups(&job.id.path())).cold_collect();
         groups.extend(parts.returns_to.iter().map(|(group, _)| group.clone()));
         let adopted =
             Vec::from_iter(parts.jobs.iter().filter_map(|job| Some(self.state.job(&job.id)?.job.clone())));

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, DeploymentId, GroupId};
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -179,8 +180,9 @@ fn check_absent(state: &State, id: &GroupId) -> Result<(), GroupRefusal> {
 impl ResolvedDeploy {
     /// Sets the groups of a document, and removes what it replaces.
     fn define(&mut self, state: &State, groups: Vec<GroupDefinition>) {
-        let named_groups: BTreeSet<GroupId> = groups.iter().map(|group| group.id.clone()).collect();
-        let named_apps: BTreeSet<AppId> = self.deploy.put.iter().map(|put| put.app.0.id.clone()).collect();
+        let named_groups: BTreeSet<GroupId> = groups.iter().map(|group| group.id.clone()).cold_collect();
+        let named_apps: BTreeSet<AppId> =
+            self.deploy.put.iter().map(|put| put.app.0.id.clone()).cold_collect();
         for GroupDefinition { id, dependencies, enforce_role, replaces_apps, replaces_groups } in groups {
             if replaces_apps {
                 // A document of a group cannot name pods.
@@ -223,7 +225,7 @@ impl ResolvedDeploy {
         let apps = self.deploy.put.iter().map(|put| put.app.0.id.as_str());
         let members = apps.chain(groups.iter().map(|group| group.id.as_str()));
         let members: BTreeSet<Arc<str>> =
-            members.filter(|path| token_group.contains(path)).map(Arc::from).collect();
+            members.filter(|path| token_group.contains(path)).map(Arc::from).cold_collect();
         self.define(state, groups);
         let earlier = state.apply_sets.iter().filter(|(_, owner)| prune && **owner == name);
         for (path, _) in earlier.filter(|(path, _)| token_group.contains(path) && !members.contains(*path)) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{GroupId, TreeKey};
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -112,7 +113,7 @@ impl ApplyContext<'_> {
         let of_jobs = Vec::from_iter(release.jobs.iter().flat_map(|job| definitions_of(job)));
         let names = release.definitions().map(|app| &**app).chain(&of_jobs).flat_map(secret_names);
         let is_own = |name: &&str| secret_group(name).is_some_and(|of| group.contains(of.as_str()));
-        for name in BTreeSet::from_iter(names.filter(is_own)) {
+        for name in names.filter(is_own).cold_collect::<BTreeSet<_>>() {
             self.restore_secret(name, release.version);
         }
     }
@@ -174,7 +175,7 @@ impl ApplyContext<'_> {
             self.restore_secret(name, just_before);
         }
         let groups = reverted.originals.iter().flat_map(|(app, _)| recording_groups(app.as_str()));
-        for group in BTreeSet::from_iter(groups) {
+        for group in groups.cold_collect::<BTreeSet<_>>() {
             let Some((last, earlier)) = self.state.releases_of_group(&group).split_last() else { continue };
             let before =
                 earlier.iter().rfind(|release| !self.state.is_failed_release(release, self.state.now));

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, DeploymentId, InstanceId, TaskId};
 use base::time::Timestamp;
 use spec::limits::FAILURES_MAX;
@@ -193,7 +194,7 @@ impl ApplyContext<'_> {
     /// Ends the releases of the apps of these tasks for which only the end of old tasks is outstanding. That may take long, for
     /// example while Docker hangs, and new tasks that fail meanwhile say nothing against the release.
     pub(in crate::apply) fn end_releases(&mut self, tasks: &[TaskId]) {
-        let apps: BTreeSet<&AppId> = tasks.iter().filter_map(TaskId::app).collect();
+        let apps: BTreeSet<&AppId> = tasks.iter().filter_map(TaskId::app).cold_collect();
         for app in apps {
             let is_over = self.state.has_only_ending_tasks_left(app);
             let Some(deployment) = self.state.deployment_of(app).filter(|_| is_over) else { continue };

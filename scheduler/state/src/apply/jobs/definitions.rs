@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::JobId;
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -231,7 +232,7 @@ impl ApplyContext<'_> {
     fn check_no_new_cycle(&self, job: &Job, before: &Job) -> Result<(), JobRefusal> {
         let mut left = DEPENDENCIES_FOLLOWED_MAX;
         let mut seen: BTreeSet<&JobId> =
-            before.dependencies.iter().map(|dependency| &dependency.id).collect();
+            before.dependencies.iter().map(|dependency| &dependency.id).cold_collect();
         let new = job.dependencies.iter().map(|dependency| &dependency.id);
         let mut next: Vec<&JobId> = new.filter(|id| !seen.contains(id)).collect();
         seen.clear();
@@ -278,7 +279,7 @@ impl State {
     /// Counts the jobs that a job depends on, and those of them that have succeeded since it was last started.
     pub(crate) fn count_dependency_progress(&self, entry: &JobEntry) -> DependencyProgress {
         let parents = entry.job.dependencies.iter().map(|dependency| &dependency.id);
-        let parents: BTreeSet<&JobId> = parents.collect();
+        let parents: BTreeSet<&JobId> = parents.cold_collect();
         let has_succeeded = |parent: &&&JobId| self.last_success(parent) > Some(entry.last_start);
         DependencyProgress { total: parents.len(), succeeded: parents.iter().filter(has_succeeded).count() }
     }

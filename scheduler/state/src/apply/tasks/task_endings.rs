@@ -9,6 +9,7 @@ mod restart_policy;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, JobId, TaskId};
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -55,7 +56,8 @@ impl ApplyContext<'_> {
         if wipe {
             claimed.iter().for_each(|key| self.release_volumes(key, Disposal::Wipe));
             // Runs may have waited for the agents that had them.
-            let jobs: BTreeSet<&JobId> = tasks.iter().filter_map(|task| Some(&task.run()?.job)).collect();
+            let jobs: BTreeSet<&JobId> =
+                tasks.iter().filter_map(|task| Some(&task.run()?.job)).cold_collect();
             for job in jobs {
                 let runs: Vec<Arc<Run>> = self.state.runs_of(job).cloned().collect();
                 runs.into_iter().for_each(|run| self.emit(Event::RunChanged { run }));

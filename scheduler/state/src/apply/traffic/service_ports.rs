@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use spec::app::App;
 
 use crate::model::apps::definition_changes::{ChangeKind, compare};
@@ -62,7 +63,7 @@ fn wants_ports(app: &App) -> bool {
 
 /// Returns the ports of the range that the app had and that its new definition does not name.
 fn former_ports(app: &App, original: &App, range: &RangeInclusive<u16>) -> VecDeque<u16> {
-    let named: BTreeSet<u16> = service_ports(app).collect();
+    let named: BTreeSet<u16> = service_ports(app).cold_collect();
     service_ports(original).filter(|port| range.contains(port) && !named.contains(port)).collect()
 }
 

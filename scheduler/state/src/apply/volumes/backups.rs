@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::time::Timestamp;
 use mutants::Mutant;
 use spec::backups::{BackupSubject, RECENT_SECONDS, has_shrunk};
@@ -35,8 +36,8 @@ impl ApplyContext<'_> {
                 backups.scheduled_at = now;
             }
             BackupCommand::BeginRound => {
-                let existing: BTreeSet<_> = self.state.backup_subjects().collect();
-                let mut subjects: BTreeSet<_> = self.state.scheduled_backup_subjects().collect();
+                let existing: BTreeSet<_> = self.state.backup_subjects().cold_collect();
+                let mut subjects: BTreeSet<_> = self.state.scheduled_backup_subjects().cold_collect();
                 backups.records = backups
                     .records
                     .into_iter()

@@ -11,6 +11,7 @@ mod transfers;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, JobId};
 use imbl::OrdMap;
 use mutants::Mutant;
@@ -224,7 +225,8 @@ impl ApplyContext<'_> {
     pub(super) fn keep_protection(&mut self, app: &AppId, fate: AppFate, is_rollback: bool) {
         let has_volumes = !self.state.volumes.is_empty() && self.state.feature_level().since_0_6();
         let Some(entry) = self.state.app(app).filter(|_| has_volumes) else { return };
-        let shared = BTreeSet::from_iter(self.state.shared_claims(&entry.app).map(|claim| claim.key()));
+        let shared =
+            self.state.shared_claims(&entry.app).map(|claim| claim.key()).cold_collect::<BTreeSet<_>>();
         let claims = self.state.shared_claims(&entry.app).chain(self.state.volume_claims(app));
         for claim in claims.cloned().collect::<Vec<_>>() {
             let mut kept = VolumeClaim::clone(&claim);

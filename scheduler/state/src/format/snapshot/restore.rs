@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId, InstanceId, JobId, Owner, TaskId};
 use base::time::Timestamp;
 use spec::app::App;
@@ -114,7 +115,7 @@ impl StateRestorer {
             return Err(SnapshotError::Truncated);
         }
         reserve_volumes(&mut state)?;
-        let with_runs: BTreeSet<JobId> = state.runs.keys().map(|run| run.job.clone()).collect();
+        let with_runs: BTreeSet<JobId> = state.runs.keys().map(|run| run.job.clone()).cold_collect();
         with_runs.iter().for_each(|job| state.index_job_use(job));
         if !format.since_0_3() {
             state.derive_groups();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId};
 use routes::RouteRules;
 use spec::app::routing::{AppRoute, AppRouting};
@@ -67,7 +68,7 @@ impl State {
         put: impl Iterator<Item = &'a App>,
         removed: &[AppId],
     ) -> Vec<(AppId, String)> {
-        let mut changed: BTreeMap<&AppId, Option<&App>> = put.map(|app| (&app.id, Some(app))).collect();
+        let mut changed: BTreeMap<&AppId, Option<&App>> = put.map(|app| (&app.id, Some(app))).cold_collect();
         changed.extend(removed.iter().map(|id| (id, None)));
         let of_app = |id: &&'_ AppId| Vec::from_iter(self.public_routes(id).filter(|route| is_closed(route)));
         let closed =

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::time::Timestamp;
 use spec::app::App;
 
@@ -17,7 +18,7 @@ pub(crate) fn running_config_version(state: &State, entry: &AppEntry, app: &App)
     }
     let outdated = state.tasks_of(&entry.app.id).filter(|task| task.is_wanted_but_outdated(&entry.app));
     let running: BTreeMap<Timestamp, &Arc<App>> =
-        outdated.map(|task| (task.app.config_version(), &task.app)).collect();
+        outdated.map(|task| (task.app.config_version(), &task.app)).cold_collect();
     let is_same = |other: &App| tasks_can_stay(app, other);
     let named = app.version_info.map(|info| info.last_config_change_at);
     if let Some(named) = named.filter(|named| running.get(named).is_some_and(|other| is_same(other))) {

@@ -20,6 +20,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::AppId;
 use base::time::Timestamp;
 use spec::app::App;
@@ -61,7 +62,8 @@ impl State {
         };
         let bad = entry.bad_versions(now).into_iter().filter(has_failed);
         let failed = bad.chain(self.failed_releases(entry));
-        let mut verdicts: BTreeMap<_, _> = failed.map(|version| (version, VersionVerdict::Failed)).collect();
+        let mut verdicts: BTreeMap<_, _> =
+            failed.map(|version| (version, VersionVerdict::Failed)).cold_collect();
         let is_good = entry.failure_interval(now).is_none() || self.has_recovered(entry, now);
         let current_works = is_good && (entry.was_stable(current) || self.is_fully_deployed(entry, now));
         let earlier = self.working_definitions(entry, now).map(|app| app.version);
@@ -420,7 +422,8 @@ impl AppEntry {
             self.is_fault_of(failure, app) && at.millis_since(failure.at) < RECENT_FAILURES_MILLIS
         };
         let failures: Vec<_> = self.failures.iter().filter(is_counted).collect();
-        let instances = failures.iter().map(|failure| &failure.task.instance).collect::<BTreeSet<_>>().len();
+        let instances =
+            failures.iter().map(|failure| &failure.task.instance).cold_collect::<BTreeSet<_>>().len();
         // A single instance may fail once for any reason.
         let are_many = failures.len() >= REPEATED_FAILURES_MIN
             || app.instances > 1 && instances >= app.instances as usize;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use base::cold::ColdCollect;
 use base::ids::{JobId, RunId, TaskId, TreeId, TreeKey};
 use serde::{Deserialize, Serialize};
 use spec::job::index_name;
@@ -142,7 +143,7 @@ impl State {
         }
         let swapped =
             saved.iter().filter(|(.., files)| files.is_previous && choice == CheckpointChoice::Previous);
-        let swapped = BTreeSet::from_iter(swapped.map(|(.., files)| files.tasks[0].instance));
+        let swapped = swapped.map(|(.., files)| files.tasks[0].instance).cold_collect::<BTreeSet<_>>();
         if choice == CheckpointChoice::Previous && swapped.is_empty() {
             return refuse(format!("the run {} has only its latest checkpoint", last.id));
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, Owner, TaskId};
 use imbl::OrdMap;
 use mutants::Mutant;
@@ -135,7 +136,7 @@ impl ClusterNetwork {
         for agent in &left {
             self.members.remove(agent);
         }
-        let taken: BTreeSet<Ipv4Net> = self.members.values().map(|member| member.subnet).collect();
+        let taken: BTreeSet<Ipv4Net> = self.members.values().map(|member| member.subnet).cold_collect();
         let mut free = self.settings.subnets().filter(|subnet| !taken.contains(subnet));
         for (agent, key) in joined {
             if let Some(subnet) = self.members.get(&agent).map(|it| it.subnet).or_else(|| free.next()) {
@@ -143,7 +144,7 @@ impl ClusterNetwork {
             }
         }
         removed.iter().for_each(|name| drop(self.addresses.remove(name)));
-        let taken: BTreeSet<Ipv4Addr> = self.addresses.values().map(|it| it.address).collect();
+        let taken: BTreeSet<Ipv4Addr> = self.addresses.values().map(|it| it.address).cold_collect();
         let (all, last) = (self.settings.services().hosts(), self.last_address);
         let in_turn = all.filter(|it| *it > last).chain(all.take_while(|it| *it <= last));
         let is_free = |address: &_| !taken.contains(address) || mutants::is_enabled(Mutant::AddressTwice);
@@ -210,7 +211,8 @@ impl State {
         let is_admitted = |id: &AgentId| self.agents.get(id).is_some_and(|it| !self.is_revoked(&it.info));
         let mut update = NetworkUpdate::default();
         // An agent that has registered anew brings its key along.
-        let holders: BTreeMap<&TunnelKey, &AgentId> = keys.iter().map(|(agent, key)| (key, agent)).collect();
+        let holders: BTreeMap<&TunnelKey, &AgentId> =
+            keys.iter().map(|(agent, key)| (key, agent)).cold_collect();
         let has_left = |(agent, member): &(&AgentId, &NetworkMember)| {
             !is_admitted(agent) || holders.get(&member.key).is_some_and(|holder| holder != agent)
         };

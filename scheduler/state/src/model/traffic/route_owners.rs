@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -136,7 +137,7 @@ impl State {
         {
             return Vec::new();
         }
-        let changes = BTreeMap::from_iter(changes);
+        let changes = changes.cold_collect::<BTreeMap<_, _>>();
         let affected: Vec<&AppId> = match traefiks.keys().any(|id| changes.contains_key(id)) {
             true => self.routing.apps().collect(),
             false => changes.keys().copied().collect(),
@@ -265,7 +266,7 @@ impl RouteOwners {
         before: &'a Self,
         hosts: impl Iterator<Item = &'a str>,
     ) -> Option<Vec<&'a AppId>> {
-        let mut names = BTreeSet::from_iter(hosts.map(str::to_owned));
+        let mut names = hosts.map(str::to_owned).cold_collect::<BTreeSet<_>>();
         if self.traefiks != before.traefiks || names.iter().any(|host| host.starts_with('*')) {
             return None;
         }

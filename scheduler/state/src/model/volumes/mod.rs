@@ -26,6 +26,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, JobId, TaskId};
 use base::time::Timestamp;
 use spec::app::App;
@@ -128,8 +129,8 @@ impl State {
             claim.filter(|claim| claim.task == *task)
         });
         // The claims of a job are not found by their tasks, so each job is searched once.
-        let of_runs: BTreeSet<&TaskId> = tasks.iter().filter(|task| task.run().is_some()).collect();
-        let jobs: BTreeSet<&JobId> = tasks.iter().filter_map(|task| Some(&task.run()?.job)).collect();
+        let of_runs: BTreeSet<&TaskId> = tasks.iter().filter(|task| task.run().is_some()).cold_collect();
+        let jobs: BTreeSet<&JobId> = tasks.iter().filter_map(|task| Some(&task.run()?.job)).cold_collect();
         let of_jobs = jobs.into_iter().flat_map(|job| self.job_claims(job));
         of_apps.chain(of_jobs.filter(|claim| of_runs.contains(&claim.task))).collect()
     }
@@ -191,7 +192,8 @@ impl State {
             self.app(app).filter(|entry| entry.app.per_agent && self.claims_volumes(&entry.app))
         {
             // An agent may have several, after a restore or from the time before `perAgent`.
-            let mut vacant: BTreeSet<_> = self.vacant_agents(&entry.app).map(|agent| &agent.id).collect();
+            let mut vacant: BTreeSet<_> =
+                self.vacant_agents(&entry.app).map(|agent| &agent.id).cold_collect();
             idle.retain(|claim| vacant.remove(&claim.agent));
         }
         idle
@@ -202,7 +204,7 @@ impl State {
     pub(crate) fn new_claims_max(&self, entry: &AppEntry) -> u32 {
         let claims = self.usable_claims(&entry.app.id);
         let claims = match entry.app.per_agent && self.claims_volumes(&entry.app) {
-            true => claims.map(|claim| &claim.agent).collect::<BTreeSet<_>>().len(),
+            true => claims.map(|claim| &claim.agent).cold_collect::<BTreeSet<_>>().len(),
             false => claims.count(),
         };
         entry.app.instances.saturating_sub(u32::try_from(claims).unwrap_or(u32::MAX))

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, GroupId};
 use spec::app::App;
 use spec::task::volumes::VolumeKey;
@@ -102,7 +103,7 @@ impl State {
             let is_of_machine = |it: &Requirement| matches!(it.kind, RequirementKind::Attribute(_));
             requirements.of_agent.extend(theirs.filter(is_of_machine));
         }
-        for agent in claims.iter().map(|claim| &claim.agent).collect::<BTreeSet<&AgentId>>() {
+        for agent in claims.iter().map(|claim| &claim.agent).cold_collect::<BTreeSet<&AgentId>>() {
             let hostname = self.agents.get(agent).map_or(agent.as_str(), |agent| &agent.info.hostname);
             requirements.of_agent.push(Requirement::data_on(agent, hostname));
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, TaskId};
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -155,7 +156,7 @@ impl Volume<'_> {
 
     /// Returns the MiB that the tasks are expected to need.
     pub fn expected_mib(&self) -> u64 {
-        let tasks = BTreeMap::from_iter(self.tasks().map(|task| (&task.id, task)));
+        let tasks = self.tasks().map(|task| (&task.id, task)).cold_collect::<BTreeMap<_, _>>();
         tasks.values().map(|task| task.app.resources().mem_mib + self.state.unreserved_mib_of(task)).sum()
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::VolumeCopyList;
+use base::cold::ColdCollect;
 use client::MasterClient;
 use compose::translate::Translation;
 
@@ -19,14 +20,14 @@ pub async fn check_members(
 ) -> anyhow::Result<()> {
     let mut errors = Vec::new();
     for (service, app) in &translation.apps {
-        let own = BTreeSet::from_iter(app.member_volumes().map(String::as_str));
+        let own = app.member_volumes().map(String::as_str).cold_collect::<BTreeSet<_>>();
         let problem = match deployed.services.iter().find(|before| id_of(before) == app.id) {
             Some(before) if before["members"] == true => {
                 let mounts = before["container"]["volumes"].as_array().into_iter().flatten();
                 let kept = mounts
                     .filter(|mount| mount["persistent"].is_object())
                     .filter_map(|mount| mount["containerPath"].as_str());
-                (BTreeSet::from_iter(kept) != own).then(|| {
+                (kept.cold_collect::<BTreeSet<_>>() != own).then(|| {
                     "its members have data, but this file lacks x-members or names other volumes. Is it out of date? To change those, \
                      add a service of another name, and load a dump there".to_owned()
                 })

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use base::cold::ColdCollect;
 use blobs::edits::{FileAccess, FileEdit, Fingerprint};
 use serde::{Deserialize, Serialize};
 
@@ -134,7 +135,7 @@ impl SyncRecord {
             content != seen.map_or(history.sent, |seen| seen.content)
                 && (content != Fingerprint::Absent || may_delete)
         };
-        let paths: BTreeSet<&OsString> = self.files.keys().chain(local.files.keys()).collect();
+        let paths: BTreeSet<&OsString> = self.files.keys().chain(local.files.keys()).cold_collect();
         paths.into_iter().filter(is_edited).filter(|path| local.has_read(path)).cloned().collect()
     }
 

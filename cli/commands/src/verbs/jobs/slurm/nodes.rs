@@ -9,6 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use base::cold::ColdSort;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select_all};
 use futures_util::{FutureExt, SinkExt, StreamExt, stream};
@@ -189,7 +190,7 @@ async fn gather(
     for link in &mut links {
         ranked.push(receive(link).await?);
     }
-    ranked.sort_by(|a, b| (sort_key(&a.1.name), &a.0).cmp(&(sort_key(&b.1.name), &b.0)));
+    ranked.cold_sort_by(|a, b| (sort_key(&a.1.name), &a.0).cmp(&(sort_key(&b.1.name), &b.0)));
     let mut nodes = Vec::from_iter(ranked.into_iter().map(|(_, node)| node));
     // Scripts connect to the names in the list, and those of agents need not be in DNS.
     let other = nodes.iter().find(|node| node.address.is_some_and(|address| address.ip() != hub.ip()));
