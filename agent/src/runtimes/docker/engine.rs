@@ -6,10 +6,11 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-use bollard::models::{ContainerCreateBody, SystemInfo, SystemVersion};
+use bollard::models::{ContainerCreateBody, SystemVersion};
 use serde_json::Value;
 use spec::wire::MachineConditions;
 
+use super::answers::EngineInfo;
 use super::create::host;
 use super::network;
 use crate::task::LaunchSpec;
@@ -37,7 +38,7 @@ pub(super) struct EngineTraits {
 }
 
 impl EngineTraits {
-    pub(super) fn of(info: &SystemInfo, version: &SystemVersion) -> Self {
+    pub(super) fn of(info: &EngineInfo, version: &SystemVersion) -> Self {
         // An option reads like `name=seccomp,profile=default`.
         let options = info.security_options.iter().flatten().flat_map(|option| option.split(','));
         let names: Vec<&str> = options.filter_map(|field| field.strip_prefix("name=")).collect();

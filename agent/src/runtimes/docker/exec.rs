@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::errors;
-use super::transport::ExecTransport;
+use super::transport::{ApiVersion, ExecTransport};
 use crate::runtimes::output_watch::{self, OutputWatch, Writer};
 use crate::runtimes::process::proc;
 use crate::sandbox::spool::DISCARDED;
@@ -78,7 +78,7 @@ pub(super) async fn attach(
     } else {
         let connection = transport.attach(&container, request.has_input).await;
         let (reader, writer) = tokio::io::split(connection.map_err(errors::container_error)?);
-        let program = AttachedProgram::Main(container);
+        let program = AttachedProgram::Main(container, transport.version.clone());
         if let Some(size) = request.terminal {
             system::tasks::spawn(program.clone().resize(api.clone(), size));
         }
@@ -118,7 +118,7 @@ impl ExecInput for DetachedInput {
 #[derive(Clone)]
 enum AttachedProgram {
     Command(String),
-    Main(String),
+    Main(String, ApiVersion),
 }
 
 impl AttachedProgram {
@@ -127,7 +127,7 @@ impl AttachedProgram {
         let running = async {
             match self {
                 Self::Command(id) => api.inspect_exec(id).await.ok()?.running,
-                Self::Main(id) => api.inspect_container(id, None).await.ok()?.state?.running,
+                Self::Main(id, engine) => engine.inspect(id).await.ok()?.state?.running,
             }
         };
         timeout(EXIT_CHECK_INTERVAL, running).await == Ok(Some(true))
@@ -152,7 +152,7 @@ impl AttachedProgram {
         for _ in 0..RESIZES_MAX {
             let resized = match &self {
                 Self::Command(id) => api.resize_exec(id, ResizeExecOptions { width, height }).await,
-                Self::Main(id) => {
+                Self::Main(id, _) => {
                     let size = ResizeContainerTTYOptions { w: width.into(), h: height.into() };
                     api.resize_container_tty(id, size).await
                 }
@@ -228,7 +228,7 @@ impl ContainerOutput {
         let room = Arc::new(Semaphore::new(WAITING_AFTER_EXIT_MAX));
         let (mut has_exited, mut checked_at) = (false, Instant::now());
         let mut watch = OutputWatch::new(match &self.program {
-            AttachedProgram::Main(container) => Some(container.clone()),
+            AttachedProgram::Main(container, _) => Some(container.clone()),
             AttachedProgram::Command(_) => None,
         });
         let mut lookup = Some(self.program.clone().identify(self.guard.api.clone(), watch.writer.clone()));
@@ -269,7 +269,7 @@ impl ContainerOutput {
             }
         };
         // With a terminal, the stream also ends with the input.
-        let is_piped_main = !self.has_terminal && matches!(self.program, AttachedProgram::Main(_));
+        let is_piped_main = !self.has_terminal && matches!(self.program, AttachedProgram::Main(..));
         let (file, data) = match read {
             Ok(Some(output)) => output,
             Ok(None) if watch.is_cut() => return Err(RuntimeError::Failed(DISCARDED.to_owned())),
@@ -277,7 +277,9 @@ impl ContainerOutput {
                 return Err(RuntimeError::Unavailable("the connection to Docker broke".to_owned()));
             }
             // The exit of a container is in the report of its task.
-            Ok(None) if matches!(self.program, AttachedProgram::Main(_)) => return Ok(ExecOutput::Exited(0)),
+            Ok(None) if matches!(self.program, AttachedProgram::Main(..)) => {
+                return Ok(ExecOutput::Exited(0));
+            }
             Ok(None) => return self.exit_code().await.map(ExecOutput::Exited),
             Err(error) => {
                 return Err(RuntimeError::Unavailable(format!("the connection to Docker broke: {error}")));

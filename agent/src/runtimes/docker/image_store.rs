@@ -4,10 +4,11 @@
 use std::path::{Path, PathBuf};
 
 use bollard::errors::Error;
-use bollard::models::{ImageInspect, SystemInfo};
+use bollard::models::ImageInspect;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::net::UnixStream;
 
+use super::answers::EngineInfo;
 use super::transport::ApiVersion;
 
 /// Characters that cannot stand for themselves in the path of a URL.
@@ -33,7 +34,7 @@ pub(super) async fn inspect(engine: &ApiVersion, image: &str) -> Result<ImageIns
 
 /// The directories that the Engine fills, the one with the images first. With containerd's store, images and the files of
 /// containers are in containerd's root directory; logs and volumes stay in Docker's.
-pub(super) async fn storage_dirs(engine: &ApiVersion, info: &SystemInfo) -> Vec<PathBuf> {
+pub(super) async fn storage_dirs(engine: &ApiVersion, info: &EngineInfo) -> Vec<PathBuf> {
     let mut status = info.driver_status.iter().flatten().flatten();
     let has_containerd_store = status.any(|text| text.starts_with("io.containerd.snapshotter."));
     let images = if has_containerd_store { containerd_root(engine).await } else { None };

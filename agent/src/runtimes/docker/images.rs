@@ -13,7 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
-use bollard::query_parameters::{CreateImageOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptions};
+use bollard::query_parameters::{CreateImageOptionsBuilder, RemoveImageOptions};
 use ring::digest;
 use spec::task::image_pull::{PullFailure, progress_text, retry_text};
 use system::clock;
@@ -21,6 +21,7 @@ use system::disk_space::DiskSpace;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::answers::ListedImage;
 use super::pull_progress::{self, LastDownload};
 use super::pulled_images::{PulledImage, PulledImages};
 use super::transport::ApiVersion;
@@ -338,7 +339,7 @@ async fn run_and_record(
     if id != before || pulled.contains(&id) {
         pulled.on_pulled(image, id, login, clock::now());
         if pulled.is_too_long() {
-            forget_deleted(api, pulled).await;
+            forget_deleted(engine, pulled).await;
         }
     }
     Ok(())
@@ -349,10 +350,9 @@ async fn id_of(engine: &ApiVersion, image: &str) -> Result<String, bollard::erro
 }
 
 /// Forgets images that are not on this machine any more.
-async fn forget_deleted(api: &bollard::Docker, pulled: &PulledImages) {
+async fn forget_deleted(engine: &ApiVersion, pulled: &PulledImages) {
     let listed_at = clock::now();
-    let options = ListImagesOptionsBuilder::default().all(true).build();
-    match api.list_images(Some(options)).await {
+    match engine.get::<Vec<ListedImage>>("/images/json?all=true").await {
         Ok(present) => {
             let present: BTreeSet<String> = present.into_iter().map(|image| image.id).cold_collect();
             pulled.retain(&present, listed_at);

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bollard::container::LogOutput;
 use bollard::errors::Error;
-use bollard::models::{ContainerCreateBody, SystemInfo};
+use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::{LogsOptions, LogsOptionsBuilder};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
@@ -18,6 +18,7 @@ use spec::streams::log_time::{NANOS_PER_MILLI, parse_line_time};
 use spec::wire::{LogFile, OpenLog};
 use tokio::time::timeout;
 
+use super::answers::EngineInfo;
 use super::container::InspectedContainer;
 use super::transport::ApiVersion;
 use super::{create, errors};
@@ -75,7 +76,7 @@ impl OutputRelay {
 }
 
 impl ContainerLogs {
-    pub(super) fn new(info: &SystemInfo) -> Self {
+    pub(super) fn new(info: &EngineInfo) -> Self {
         let mut drivers = info.plugins.iter().flat_map(|plugins| plugins.log.iter().flatten());
         Self {
             has_exact_driver: drivers.any(|driver| driver == EXACT_DRIVER),

@@ -3,6 +3,7 @@
 //! The containers themselves hold all persistent state: their names follow from the task ids, and their
 //! labels identify task and agent. What this module keeps in memory only saves requests.
 
+mod answers;
 mod attach;
 mod client_config;
 mod cluster_network;
@@ -49,9 +50,7 @@ use async_trait::async_trait;
 use base::cold::ColdCollect;
 use base::ids::{TaskId, TreeId};
 use base::time::Timestamp;
-use bollard::models::{
-    ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, SystemInfoCgroupDriverEnum,
-};
+use bollard::models::{ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum};
 use bollard::query_parameters::KillContainerOptionsBuilder;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use spec::app::{DATA_DIR_LABEL, TASK_LABEL, TaskFiles};
@@ -127,9 +126,10 @@ impl DockerRuntime {
     pub async fn connect(socket: Option<PathBuf>, data_dir_id: &str) -> Result<Self, RuntimeError> {
         let (api, exec_transport) = transport::connect(&transport::find_socket(socket).await?).await?;
         let version = api.version().await.map_err(errors::runtime_error)?;
-        let info = api.info().await.map_err(errors::runtime_error)?;
+        let info: answers::EngineInfo =
+            exec_transport.version.get("/info").await.map_err(errors::runtime_error)?;
         let engine = EngineTraits::of(&info, &version);
-        let has_systemd_cgroups = info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD);
+        let has_systemd_cgroups = info.cgroup_driver.as_deref() == Some("systemd");
         if info.cgroup_driver.is_some()
             && !engine.is_podman
             && !engine.is_rootless
@@ -433,7 +433,7 @@ impl DockerRuntime {
             let Some(known) = self.known(task) else {
                 continue;
             };
-            if let Some(reading) = usage::read(&self.api, &known.id).await {
+            if let Some(reading) = usage::read(&self.exec_transport.version, &known.id).await {
                 readings.push((task.clone(), reading));
             }
         }

@@ -4,17 +4,17 @@
 //! costs the Engine about three milliseconds of CPU. Stats are only used if the cgroup is not at one of the
 //! two usual paths (a rootless Engine, or an agent that runs in a container).
 
-use bollard::models::{ContainerStatsResponse, HostConfig};
-use bollard::query_parameters::StatsOptionsBuilder;
-use futures_util::StreamExt;
+use bollard::models::HostConfig;
 
+use super::answers::ContainerStats;
+use super::transport::ApiVersion;
 use crate::runtimes::cgroup::{Cgroup, UsageReading};
 
 /// Reads the current counters of a container.
-pub(super) async fn read(api: &bollard::Docker, id: &str) -> Option<UsageReading> {
+pub(super) async fn read(engine: &ApiVersion, id: &str) -> Option<UsageReading> {
     match cgroups(id).into_iter().find_map(|cgroup| cgroup.reading()) {
         Some(reading) => Some(reading),
-        None => read_stats(api, id).await,
+        None => read_stats(engine, id).await,
     }
 }
 
@@ -66,13 +66,11 @@ pub(super) fn actual_cgroup(id: &str, pid: i64, by_systemd: bool) -> String {
     outermost.unwrap_or(cgroup(id, by_systemd).name()).to_owned()
 }
 
-async fn read_stats(api: &bollard::Docker, id: &str) -> Option<UsageReading> {
-    let options = StatsOptionsBuilder::default().stream(false).one_shot(true).build();
-    let stats = Box::pin(api.stats(id, Some(options))).next().await?.ok()?;
-    reading(stats)
+async fn read_stats(engine: &ApiVersion, id: &str) -> Option<UsageReading> {
+    reading(engine.get(&format!("/containers/{id}/stats?stream=false&one-shot=true")).await.ok()?)
 }
 
-fn reading(stats: ContainerStatsResponse) -> Option<UsageReading> {
+fn reading(stats: ContainerStats) -> Option<UsageReading> {
     let memory = stats.memory_stats?;
     let detail = memory.stats.unwrap_or_default();
     let cache = system::memory::cache_bytes(|name| detail.get(name).copied());
@@ -93,6 +91,6 @@ mod tests {
             "memory_stats": {"usage": 100, "stats": {"inactive_file": 10, "active_file": 30}},
         }));
         assert_eq!(reading(stats.unwrap()), Some(UsageReading { cpu_nanos: 7, mem_bytes: 60 }));
-        assert_eq!(reading(ContainerStatsResponse::default()), None);
+        assert_eq!(reading(ContainerStats::default()), None);
     }
 }
