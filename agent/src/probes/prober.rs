@@ -7,19 +7,20 @@ use std::time::Duration;
 
 use base::ids::TaskId;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::header::{ACCEPT, CONNECTION, CONTENT_TYPE, HOST, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use spec::app::HttpScheme;
 use spec::task::runtime::RuntimeKind;
-use tokio::io::{AsyncRead, AsyncWrite};
+use system::streams::BoxedStream;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
+use transfer::TransferBody;
 
 use super::tls;
 use crate::core::checks::probe_spec::{ContainerPort, HttpProbe, ProbeAction, ProbeSpec};
@@ -248,9 +249,9 @@ async fn get(probe: &HttpProbe, accepted: &mut AcceptedHost) -> Result<ProbeResu
     for (index, host) in hosts.enumerate().filter(|(index, _)| only.is_none_or(|only| only == *index)) {
         let stream = connect(probe.target).await?;
         let answer = match probe.scheme {
-            HttpScheme::Http => get_over(stream, probe, host).await,
+            HttpScheme::Http => get_over(Box::new(stream), probe, host).await,
             HttpScheme::Https => match tls::handshake(stream, probe.target, host).await {
-                Ok(stream) => get_over(stream, probe, host).await,
+                Ok(stream) => get_over(Box::new(stream), probe, host).await,
                 Err(cause) => Err(cause),
             },
         };
@@ -269,14 +270,11 @@ async fn get(probe: &HttpProbe, accepted: &mut AcceptedHost) -> Result<ProbeResu
 }
 
 /// Sends the request over an open connection and evaluates the response.
-async fn get_over<S>(
-    stream: S,
+async fn get_over(
+    stream: BoxedStream,
     probe: &HttpProbe,
     host: Option<&str>,
-) -> Result<(StatusCode, ProbeResult), String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+) -> Result<(StatusCode, ProbeResult), String> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| error.to_string())?;
@@ -305,13 +303,13 @@ fn request(
     probe: &HttpProbe,
     host: Option<&str>,
     informational: Arc<Mutex<Option<StatusCode>>>,
-) -> Result<Request<Empty<Bytes>>, String> {
+) -> Result<Request<TransferBody>, String> {
     let mut request = Request::get(&probe.path)
         .header(HOST, host.map_or_else(|| probe.target.to_string(), str::to_owned))
         .header(USER_AGENT, concat!("gantry-agent/", env!("CARGO_PKG_VERSION")))
         .header(ACCEPT, "*/*")
         .header(CONNECTION, "close")
-        .body(Empty::new())
+        .body(TransferBody::from(Bytes::new()))
         .map_err(|error| format!("'{}': {error}", probe.path))?;
     hyper::ext::on_informational(&mut request, move |response| {
         *informational.lock().unwrap_or_else(PoisonError::into_inner) = Some(response.status());

@@ -14,7 +14,7 @@ use bollard::errors::Error;
 use bollard::models::{ContainerInspectResponse, ContainerSummary, ContainerWaitResponse};
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{self, HeaderValue};
@@ -26,8 +26,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyperlocal::UnixConnector;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
+use system::streams::BoxedStream;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
+use transfer::TransferBody;
 
 use super::{client_config, credentials, engine, errors};
 use crate::task::RuntimeError;
@@ -113,8 +115,8 @@ impl ApiVersion {
     }
 
     /// Opens a connection, which lasts as long as the returned value.
-    async fn open_connection(&self) -> Result<SendRequest<Full<Bytes>>, Error> {
-        let stream = UnixStream::connect(&self.socket).await?;
+    async fn open_connection(&self) -> Result<SendRequest<TransferBody>, Error> {
+        let stream: BoxedStream = Box::new(UnixStream::connect(&self.socket).await?);
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         system::tasks::spawn(connection.with_upgrades());
         Ok(sender)
@@ -125,11 +127,9 @@ impl ApiVersion {
         &self,
         method: hyper::Method,
         path: &str,
-        body: transfer::TransferBody,
+        body: TransferBody,
     ) -> Result<Response<Incoming>, Error> {
-        let stream = UnixStream::connect(&self.socket).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        system::tasks::spawn(connection);
+        let mut sender = self.open_connection().await?;
         let request = Request::builder().method(method).uri(format!("{}{path}", self.prefix()));
         let request =
             request.header(header::HOST, "docker").header(header::CONTENT_TYPE, "application/x-tar");
@@ -225,10 +225,10 @@ pub(super) struct ContainerEnd {
 
 /// Sends a request without a body, and waits for the head of the response.
 async fn ask(
-    connection: &mut SendRequest<Full<Bytes>>,
+    connection: &mut SendRequest<TransferBody>,
     request: request::Builder,
 ) -> Result<Response<Incoming>, Error> {
-    let request = request.header(header::HOST, "docker").body(Full::new(Bytes::new()))?;
+    let request = request.header(header::HOST, "docker").body(TransferBody::from(Bytes::new()))?;
     let response = timeout(Duration::from_secs(TIMEOUT_SECONDS), connection.send_request(request)).await;
     Ok(response.map_err(|_| Error::RequestTimeoutError)??)
 }
@@ -269,7 +269,7 @@ impl ExecTransport {
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::CONNECTION, "Upgrade")
             .header(header::UPGRADE, "tcp")
-            .body(Full::new(Bytes::from(body)))?;
+            .body(TransferBody::from(Bytes::from(body)))?;
         let response = sender.send_request(request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(TokioIo::new(hyper::upgrade::on(response).await?));

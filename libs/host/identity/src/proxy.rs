@@ -10,16 +10,13 @@ use hyper::{Request, StatusCode, Uri};
 pub use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::public_tls::{self, RootCertStore};
 
 /// A connection to a server or a proxy, possibly with TLS and through a tunnel.
-pub trait OutgoingStream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> OutgoingStream for S {}
+pub use system::streams::ByteStream as OutgoingStream;
 
 /// The values of the proxy variables; empty if not set. It has no `Debug`, because the URLs may contain passwords.
 #[derive(Clone, Default)]

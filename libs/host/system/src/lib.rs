@@ -6,6 +6,7 @@ pub mod connection_limits;
 pub mod files;
 pub mod memory;
 pub mod open_files;
+pub mod streams;
 pub mod tasks;
 
 pub use disk_space;

@@ -21,7 +21,7 @@ use master::context::MasterContext;
 use rustix::net::sockopt;
 use socket2::SockRef;
 use system::connection_limits::{Activity, ConnectionLimits, ConnectionSlot, Limiter, TrackedStream};
-use tokio::io::{AsyncRead, AsyncWrite};
+use system::streams::{BoxedStream, ByteStream};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -292,8 +292,17 @@ fn close_if_refused(mut response: Response, slot: &Weak<ConnectionSlot>) -> Resp
 }
 
 /// Serves the requests of one connection until it ends.
-pub(crate) async fn serve_connection(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+pub(crate) fn serve_connection(
+    stream: impl ByteStream + 'static,
+    peer: ClientConnection,
+    handler: RequestHandler,
+    shutdown: CancellationToken,
+) -> impl Future<Output = ()> {
+    serve_boxed(Box::new(stream), peer, handler, shutdown)
+}
+
+async fn serve_boxed(
+    stream: BoxedStream,
     peer: ClientConnection,
     handler: RequestHandler,
     shutdown: CancellationToken,
