@@ -266,6 +266,7 @@ mod tests {
             let expected = if is_dynamic { vec![expected, changes] } else { vec![expected] };
             assert_eq!(notes, expected);
         }
-        assert!(include_str!("../../../docs/service-discovery.md").contains("\n## Which port\n"));
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/service-discovery.md");
+        assert!(std::fs::read_to_string(page).unwrap().contains("\n## Which port\n"));
     }
 }

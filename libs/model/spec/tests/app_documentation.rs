@@ -4,14 +4,14 @@ use gantry_spec::app::create;
 use gantry_spec::features::Features;
 use serde_json::{Value, json};
 
-const PAGE: &str = include_str!("../../../../docs/apps.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/apps.md");
 
 #[test]
 fn the_defaults_in_the_documentation_are_right() {
     let document = json!({"id": "/a", "container": {"docker": {"image": "x"}}, "healthChecks": [{}]});
     let app = serde_json::to_value(create(&document, &Features::default()).unwrap()).unwrap();
     let (mut section, mut compared) = (&app, 0);
-    for line in PAGE.lines() {
+    for line in std::fs::read_to_string(PAGE).unwrap().lines() {
         let cells: Vec<&str> = line.split(" | ").map(|cell| cell.trim_matches(['|', ' '])).collect();
         let [field, default, _, ..] = cells[..] else { continue };
         if field.starts_with("field") {

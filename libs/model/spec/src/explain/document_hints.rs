@@ -522,7 +522,8 @@ mod tests {
             let found = hints(&right, error);
             assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
         }
-        assert!(include_str!("../../../../../docs/volumes.md").contains("\n## Copy data to a new app\n"));
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/volumes.md");
+        assert!(std::fs::read_to_string(page).unwrap().contains("\n## Copy data to a new app\n"));
     }
 
     #[test]
