@@ -8,8 +8,17 @@ use harness::{ProcessCluster, wait_until};
 
 #[test]
 fn everything_that_0_5_has_stored_opens() -> anyhow::Result<()> {
+    open_disks_of("0.5.0")
+}
+
+#[test]
+fn everything_that_0_6_has_stored_opens() -> anyhow::Result<()> {
+    open_disks_of("0.6.0")
+}
+
+fn open_disks_of(release: &str) -> anyhow::Result<()> {
     let mut cluster = ProcessCluster::new()?;
-    let disks = root().join("scheduler/fixtures/releases/0.5.0/disks.tar.gz");
+    let disks = root().join("scheduler/fixtures/releases").join(release).join("disks.tar.gz");
     let shell = |cluster: &ProcessCluster, line: &str| {
         output_of(Command::new("sh").args(["-c", line]).arg(&disks).current_dir(cluster.dir.path()))
     };
