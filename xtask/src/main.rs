@@ -69,8 +69,21 @@ fn launch(args: &[String]) -> io::Result<ExitCode> {
     let (program, profile, args) = match args[0].as_str() {
         "demo" => {
             let profile = profile_option(args).unwrap_or("dev");
-            cargo.args(["build", "-p", "clusterctl", "-p", "search-engine", "-p", "demo"]);
-            cargo.args(["--profile", profile]);
+            if profile == "dev" {
+                // The tests then find these programs and their libraries built.
+                cargo.args([
+                    "build-for-tests",
+                    "--bin",
+                    "clusterctl",
+                    "--bin",
+                    "search-engine",
+                    "--bin",
+                    "demo",
+                ]);
+            } else {
+                cargo.args(["build", "-p", "clusterctl", "-p", "search-engine", "-p", "demo"]);
+                cargo.args(["--profile", profile]);
+            }
             ("demo", profile, &args[1..])
         }
         "bench" => {

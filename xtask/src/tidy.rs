@@ -273,18 +273,58 @@ fn no_folder_of_verbs_imports_another() {
     );
 }
 
+/// Returns the lines of `cargo tree` with these options, each once.
+fn cargo_tree(options: &[&str]) -> BTreeSet<String> {
+    let mut cargo = crate::command(env!("CARGO"));
+    cargo.args(["tree", "--locked", "--prefix", "none"]);
+    let output = cargo.args(options).current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.lines()
+        .filter(|line| !line.is_empty())
+        .map(|line| line.trim_end_matches(" (*)").to_owned())
+        .collect()
+}
+
+/// Returns the names of the packages that `cargo tree` lists with these options, without those that only tests use.
+fn packages(options: &[&str]) -> BTreeSet<String> {
+    let lines = cargo_tree(&[&["--edges", "normal"], options].concat());
+    lines.iter().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+}
+
 #[test]
 fn pure_crates_do_not_depend_on_tokio() {
     let pure = ["spec", "routes", "state", "planner", "diagnosis", "views", "ui"];
     let pure = pure.map(|name| format!("gantry-{name}"));
-    let tree = |options: &[&str]| -> BTreeSet<String> {
-        let mut cargo = crate::command(env!("CARGO"));
-        cargo.args(["tree", "--locked", "--workspace", "--edges", "normal", "--prefix", "none"]);
-        let output = cargo.args(options).current_dir(root()).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8_lossy(&output.stdout).split_whitespace().map(str::to_owned).collect()
-    };
-    let (all, with_tokio) = (tree(&["--depth", "0"]), tree(&["--invert", "tokio"]));
+    let all = packages(&["--workspace", "--depth", "0"]);
+    let with_tokio = packages(&["--workspace", "--invert", "tokio"]);
     let wrong = pure.into_iter().filter(|name| !all.contains(name) || with_tokio.contains(name));
     none(&wrong.collect::<Vec<_>>(), "each pure crate exists, and does not depend on tokio");
+}
+
+#[test]
+fn an_edit_of_a_server_rebuilds_no_client_and_one_of_the_client_no_server() {
+    let client = packages(&["--package", "clusterctl-commands", "--all-features"]);
+    let servers = packages(&["--package", "gantry-scheduler", "--package", "gantry-agent"]);
+    for name in ["agent", "backups", "consensus", "dns", "ingress", "master", "rest", "state"] {
+        let name = format!("gantry-{name}");
+        assert!(servers.contains(&name), "the servers have no {name}");
+        assert!(!client.contains(&name), "the client depends on {name}");
+    }
+    for name in ["client", "compose", "slurm"] {
+        let name = format!("gantry-{name}");
+        assert!(client.contains(&name), "the client has no {name}");
+        assert!(!servers.contains(&name), "a server depends on {name}");
+    }
+    assert!(!packages(&["--package", "gantry-consensus"]).contains("gantry-spec"));
+}
+
+#[test]
+fn the_tests_of_one_crate_use_the_libraries_of_the_whole_build() {
+    let whole = cargo_tree(&["--workspace", "--exclude", "bench", "--format", "{p} {f}"]);
+    let alone = cargo_tree(&["--package", "test-features", "--format", "{p} {f}"]);
+    // Packages of the workspace are listed with their path. Those that are only programs can't be dependencies.
+    let missing = whole.difference(&alone).filter(|line| !line.contains(" (/"));
+    let different = Vec::from_iter(alone.difference(&whole).chain(missing).cloned());
+    none(&different, "tests/features/Cargo.toml asks for the same libraries and features as the workspace");
 }
