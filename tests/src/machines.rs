@@ -173,8 +173,15 @@ impl SeparateMachines {
         machines.iter_mut().try_for_each(TestMachine::wait_for_engine)?;
         let client = machines.pop().context("no machines")?;
         symlink(client.docker_socket(), "/run/docker.sock")?;
-        let (master_args, agent_args) = (vec!["--agent-timeout=10s".to_owned()], Vec::new());
-        Ok(Self { machines, master_args, agent_args, network, scratch: scratch.to_owned(), client })
+        let master_args = vec!["--agent-timeout=10s".to_owned(), harness::SHORT_DNS_TTL.to_owned()];
+        Ok(Self {
+            machines,
+            master_args,
+            agent_args: Vec::new(),
+            network,
+            scratch: scratch.to_owned(),
+            client,
+        })
     }
 
     /// Starts all masters and agents, and waits until the cluster survives the loss of a machine.

@@ -14,6 +14,9 @@ use crate::{ClaimedPorts, Daemon, RestClient, free_address, programs_dir};
 /// Number of ports that the agents of a cluster have for their tasks, unless `--ports` is given.
 const PORTS_OF_CLUSTER: u16 = 100;
 
+/// A task that is replaced keeps running for as long as clients may have cached its name. This option shortens that time.
+pub const SHORT_DNS_TTL: &str = "--dns-ttl=1";
+
 /// The options with which a cluster is started.
 #[derive(Clone, Debug, Default)]
 pub struct DevOptions {
@@ -164,13 +167,16 @@ impl DevSetup {
         Ok(Self { dir, options: DevOptions { runtime, data_dir, ..DevOptions::default() }, ports: None })
     }
 
-    /// Starts the cluster on the ports that it had before.
+    /// Starts the cluster on the ports that it had before, with [`SHORT_DNS_TTL`] unless the options have another one.
     pub fn start(&mut self) -> anyhow::Result<DevCluster> {
         if self.ports.is_none() {
             self.ports = self.options.claim_ports()?;
         }
         let mut options = self.options.clone();
         options.more.extend(self.ports.iter().map(|ports| format!("--ports={ports}")));
+        if !options.more.iter().any(|option| option.starts_with("--dns-ttl")) {
+            options.more.push(SHORT_DNS_TTL.to_owned());
+        }
 
         let cluster = DevCluster::start(&programs_dir()?, self.dir.path(), &options)?;
         (self.options.http, self.options.dns) = (cluster.http.port(), cluster.dns.port());
