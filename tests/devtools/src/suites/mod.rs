@@ -4,6 +4,7 @@ pub mod current_docker;
 pub mod fuzz;
 mod installed;
 pub mod machine;
+mod quick;
 pub mod walkthrough;
 
 use std::path::PathBuf;
@@ -37,6 +38,10 @@ pub struct TestArgs {
     /// Folder with the documents for `test documents` or `test conformance`, or the projects for `test compose`, in place of our own.
     #[arg(long, value_name = "DIR", value_parser = existing_path)]
     from: Option<PathBuf>,
+    /// Run only the tests that the changes since a commit can affect, and say what is left out. By default these are the changes
+    /// that aren't pushed. Without a remote they are those that aren't committed, or else the last commit.
+    #[arg(long, value_name = "COMMIT", conflicts_with_all = ["part", "full", "rest"])]
+    changed: Option<Option<String>>,
     /// Arguments for `cargo nextest run` (or `cargo test`). They select from the Rust tests of both tiers.
     #[arg(last = true)]
     rest: Vec<String>,
@@ -89,6 +94,9 @@ const FULL_PACKAGES: [&str; 5] = [
     "--config=profile.test.package.gantry-views.opt-level=1",
 ];
 
+/// `cargo test` can't tell the tests that wait from those that compute, as `.config/nextest.toml` does.
+const THREADS_WITHOUT_NEXTEST: &str = "--test-threads=4";
+
 /// Runs the tests.
 pub fn run(test: &TestArgs) -> anyhow::Result<ExitCode> {
     let takes_folder =
@@ -97,6 +105,10 @@ pub fn run(test: &TestArgs) -> anyhow::Result<ExitCode> {
         test.from.is_none() || takes_folder,
         "--from is for the parts `documents`, `conformance` and `compose`"
     );
+    if let Some(base) = &test.changed {
+        test.run_changed(base.as_deref())?;
+        return Ok(ExitCode::SUCCESS);
+    }
     // Arguments after `--` select Rust tests.
     let part = test.part.or((!test.rest.is_empty()).then_some(TestPart::Rust));
     // These parts need nothing but their test program.
@@ -154,11 +166,36 @@ impl TestArgs {
         side_by_side::run_in_turn(parts)
     }
 
+    /// Runs the tests that a change can affect.
+    fn run_changed(&self, base: Option<&str>) -> anyhow::Result<()> {
+        ensure!(has_nextest(), "--changed needs nextest: cargo install --locked cargo-nextest");
+        let selection = quick::Selection::of_changes_since(base)?;
+        let mut parts = Vec::new();
+        if let Some(filter) = selection.filter() {
+            parts.push(phase("Rust tests", move || {
+                let _engine = self.prepare(Some(TestPart::Rust))?;
+                self.run_rust_tests(&[
+                    "--tests",
+                    "--filterset",
+                    &filter,
+                    "--status-level=slow",
+                    "--no-tests=pass",
+                ])
+            }));
+        }
+        if selection.has_scripts {
+            parts.push(phase("scripts", || {
+                run_command(&mut Command::new(cargo::root().join(".ci/lint-scripts")))
+            }));
+        }
+        let result = side_by_side::run_in_turn(parts);
+        println!("\n{selection}");
+        result
+    }
+
     /// Runs Rust tests, with nextest if it is installed: it gives each test its own process.
     fn run_rust_tests(&self, targets: &[&str]) -> anyhow::Result<()> {
-        let mut probe = Command::new("cargo-nextest");
-        let has_nextest =
-            probe.args(["nextest", "--version"]).output().is_ok_and(|found| found.status.success());
+        let has_nextest = has_nextest();
         let mut command = cargo();
         command.args(if has_nextest { &["nextest", "run"][..] } else { &["test"] });
         command.arg("--no-fail-fast").args(self.packages()).args(targets).args(&self.rest);
@@ -166,10 +203,13 @@ impl TestArgs {
             // There are no tests in comments, and looking for some takes time.
             command.arg("--tests");
         }
+        if self.full && has_nextest {
+            // Many of the long tests keep the processors busy.
+            command.arg("--test-threads=num-cpus");
+        }
         command.arg("--");
         if !has_nextest {
-            // Tests share one Docker Engine and fixed addresses, so only two run at a time.
-            command.arg("--test-threads=2");
+            command.arg(if self.full { "--test-threads=2" } else { THREADS_WITHOUT_NEXTEST });
         }
         if !self.full && self.rest.is_empty() {
             let lines = include_str!("../../../../.config/full-tier.txt").lines();
@@ -190,6 +230,11 @@ impl TestArgs {
     fn run_installed(&self) -> anyhow::Result<()> {
         installed::check(|| self.cluster_tests("the_commands_of_the_documentation_run"))
     }
+}
+
+fn has_nextest() -> bool {
+    let probe = Command::new("cargo-nextest").args(["nextest", "--version"]).output();
+    probe.is_ok_and(|found| found.status.success())
 }
 
 /// Returns a phase of the tests that prints how long it took.
