@@ -77,9 +77,12 @@ fn may_cause_pass(cause: &(dyn Error + 'static)) -> Option<bool> {
     if let Some(command) = cause.downcast_ref::<CommandFailed>() {
         return Some(!command.is_broken());
     }
-    if let Some(error) = cause.downcast_ref::<io::Error>() {
-        // rustls reports a refused handshake or certificate as invalid data.
-        return Some(is_absence(error) || error.kind() == ErrorKind::InvalidData);
+    if let Some(error) = cause.downcast_ref::<io::Error>()
+        && error.kind() != ErrorKind::Other
+    {
+        // These kinds stand for a handshake or a certificate that TLS has refused.
+        let is_tls = matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::Unsupported);
+        return Some(is_tls || is_absence(error));
     }
     if cause.is::<serde_json::Error>() || cause.is::<ParseIntError>() || cause.is::<ParseFloatError>() {
         return Some(false);
