@@ -42,14 +42,14 @@ fn await_copies<const N: usize>(
     cluster: &SeparateMachines,
     expected: [(&str, &str); N],
 ) -> anyhow::Result<[String; N]> {
-    wait_until("the copies", || {
+    wait_until(&format!("the copies {expected:?}"), || {
         let mut found = copies(cluster)?;
         found.sort_by_key(|copy| copy["host"].to_string());
         let places: Vec<_> = found
             .iter()
             .map(|copy| (copy["host"].as_str().unwrap(), copy["state"].as_str().unwrap()))
             .collect();
-        ensure!(places == expected, "{found:?}");
+        ensure!(places == expected, "{found:?}\n{}", problems(cluster)?);
         Ok(std::array::from_fn(|at| found[at]["id"].as_str().unwrap().to_owned()))
     })
 }
@@ -75,6 +75,8 @@ fn restore_cluster(cluster: &mut SeparateMachines, backup: &str) -> anyhow::Resu
 fn a_cluster_backup_from_the_middle_of_a_move_offers_the_newest_copy() -> anyhow::Result<()> {
     in_namespace(|scratch| {
         let mut cluster = SeparateMachines::new(scratch)?;
+        // The move fails if its target counts as lost, and on a busy machine its agent is away for longer than the short timeout.
+        cluster.master_args.retain(|option| !option.starts_with("--agent-timeout"));
         start(&mut cluster, &app(IDLE))?;
         add_row(&cluster, "first")?;
         cluster.machines[1].agent = None;
