@@ -1,7 +1,7 @@
 //! Installs, checks, upgrades, replaces and removes Gantry on other machines, over SSH.
 //!
-//! The client keeps no record of its progress. Each run reads the machines ([`machine`]) and decides what is left ([`layout`],
-//! [`upgrade_plan`]), and every step can be repeated, so the same command continues after an interruption.
+//! The client keeps no record of its progress. Each run reads the machines (`machine`) and decides what is left (`layout`,
+//! `upgrade_plan`), and every step can be repeated, so the same command continues after an interruption.
 
 mod binary;
 mod check;

@@ -9,7 +9,7 @@ use crate::limits::BLOCK_BYTES_MAX;
 pub(crate) use fs_tree::invalid;
 use serde::{Deserialize, Serialize};
 
-/// [`BLOCK_BYTES_MAX`] as a distance in a file.
+/// `BLOCK_BYTES_MAX` as a distance in a file.
 pub(crate) const BLOCK_BYTES: u64 = BLOCK_BYTES_MAX as u64;
 
 /// The BLAKE3 hash of a block.
@@ -50,7 +50,7 @@ impl fmt::Debug for BlockHash {
 pub struct BlockRef {
     /// Its hash.
     pub hash: BlockHash,
-    /// Its length, at most [`BLOCK_BYTES_MAX`].
+    /// Its length, at most `BLOCK_BYTES_MAX`.
     pub bytes: u32,
 }
 

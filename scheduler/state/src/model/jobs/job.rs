@@ -106,7 +106,7 @@ pub struct DependencyProgress {
 pub struct EndedRuns {
     /// Number of such runs since the job was created.
     pub count: u64,
-    /// The latest of them, the newest first: at most [`RUNS_KEPT_MAX`].
+    /// The latest of them, the newest first: at most `RUNS_KEPT_MAX`.
     pub latest: Vector<Arc<EndedRun>>,
 }
 
@@ -133,7 +133,7 @@ pub struct RunInfo {
     pub instance: Uuid,
     /// Number of attempts that have begun. With roles these are the starts of all instances together.
     pub attempts_count: u32,
-    /// The attempts that have ended, the oldest first: at most [`ATTEMPTS_KEPT_MAX`]. With roles each instance has its
+    /// The attempts that have ended, the oldest first: at most `ATTEMPTS_KEPT_MAX`. With roles each instance has its
     /// own, there are at most [`GANG_ATTEMPTS_KEPT_MAX`], and those are left out that were only ended to be repeated.
     pub attempts: Vector<Arc<Attempt>>,
     /// Time at which the first task was reported running, or the first since the latest eviction.

@@ -1,4 +1,4 @@
-//! Slurm's commands, as far as they talk to a master. [`in_job`], [`nodes`] and [`step`] have the rest, and `cli/slurm` translates.
+//! Slurm's commands, as far as they talk to a master. `in_job`, `nodes` and `step` have the rest, and `cli/slurm` translates.
 
 mod in_job;
 mod nodes;
