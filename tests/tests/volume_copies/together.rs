@@ -75,7 +75,9 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
     wait_for("all copies", || Ok(copies()? == 4))?;
     assert!(run("volumes remove /sho --copies").is_err());
     run("volumes remove /shop --copies")?;
-    assert_eq!((copies()?, content()?), (0, "oldold".to_owned()));
+    // An inventory that the agent took between two deletions may list a copy again, until the next one arrives.
+    wait_for("the empty list", || Ok(copies()? == 0))?;
+    assert_eq!(content()?, "oldold");
 
     fs::write(cluster.path("compose.yaml"), PROJECT.replace("IMAGE", &image.0).replace("seen:", "renamed:"))?;
     let planned =
