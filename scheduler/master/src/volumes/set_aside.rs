@@ -7,12 +7,16 @@ use diagnosis::measured::volume_copies::{SetAsideCopy, set_aside_copies};
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::ReleaseGround;
 use state::State;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use transfer::{AgentCall, CopyAction, CopyCall, TransferBody, TransferError, TransferResult};
 
 use super::served::{RestoreTarget, ServedTransfer};
 use crate::context::MasterContext;
 use crate::limits::TRANSFER_STALL_SECONDS;
+
+/// Time for an agent to send its inventory after it has deleted a copy, and the pause between two looks at it.
+const INVENTORY_TIMEOUT: Duration = Duration::from_secs(3);
+const INVENTORY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Shows clients those of these copies that are measured.
 pub(super) fn publish(cluster: &MasterContext, copies: &[SetAsideCopy]) {
@@ -54,6 +58,19 @@ pub(super) async fn release_all(
 /// Deletes a copy that a person has named.
 pub async fn delete(cluster: &MasterContext, copy: &SetAsideCopy) -> TransferResult<()> {
     call(cluster, copy, CopyAction::Release(ReleaseGround::Requested)).await?;
+
+    // An inventory from the middle of the deletion may still be on its way, and would list the copy again.
+    let is_listed = || {
+        let inventories = cluster.volumes.inventories();
+        let mut copies = inventories.get(&copy.agent).into_iter().flat_map(|inventory| &inventory.copies);
+        copies.any(|stored| stored.directory == copy.stored.directory)
+    };
+    let confirmed = async {
+        while is_listed() {
+            sleep(INVENTORY_PAUSE).await;
+        }
+    };
+    let _confirmed_or_late = timeout(INVENTORY_TIMEOUT, confirmed).await;
     unlist(cluster, copy);
     Ok(())
 }
