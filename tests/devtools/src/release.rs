@@ -355,6 +355,44 @@ mod tests {
         assert!(!is_static(&fs::read("/bin/sh").unwrap()));
     }
 
+    /// Outside the checkout cargo doesn't read `.cargo/config.toml`, as with `cargo install --git`.
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn the_build_script_makes_a_program_static_without_cargos_settings() {
+        let dir = tempfile::tempdir().unwrap();
+        copy(&cargo::root().join("cli/build.rs"), &dir.path().join("build.rs"), 0o644).unwrap();
+        let manifest = "[package]\nname = \"plain\"\nversion = \"1.0.0\"\nedition = \"2024\"\n";
+        write(&dir.path().join("Cargo.toml"), manifest.as_bytes(), 0o644).unwrap();
+        let source = "fn main() { print!(\"{}\", (std::env::args().count() as f64).ln()); }";
+        write(&dir.path().join("src/main.rs"), source.as_bytes(), 0o644).unwrap();
+
+        let mut build = Command::new("cargo");
+        build.args(["build", "--quiet", "--release", "--target-dir", "out"]).current_dir(&dir);
+        run_command(&mut build).unwrap();
+
+        let program = dir.path().join("out/release/plain");
+        assert!(is_static(&fs::read(&program).unwrap()));
+        assert_eq!(Command::new(program).output().unwrap().stdout, b"0");
+    }
+
+    #[test]
+    fn a_build_without_the_static_glibc_ends_at_its_first_crates() {
+        let dir = tempfile::tempdir().unwrap();
+        // What a compiler prints for a library that it doesn't find.
+        write(&dir.path().join("cc"), b"#!/bin/sh\necho libc.a\n", 0o755).unwrap();
+        let compile = |path: String| {
+            let args = "true --crate-name libc --emit=dep-info,metadata,link -C target-feature=+crt-static";
+            let mut wrapper = Command::new(cargo::root().join(".cargo/rustc-wrapper"));
+            wrapper.args(args.split(' ')).env("PATH", path).output().unwrap()
+        };
+        let path = std::env::var("PATH").unwrap();
+
+        let refused = compile(format!("{}:{path}", dir.path().display()));
+        assert!(!refused.status.success());
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("dnf install glibc-static"));
+        assert!(compile(path).status.success());
+    }
+
     #[test]
     fn each_vendored_package_is_listed_and_has_its_licence() {
         let files = fs::read_dir(cargo::root().join(VENDOR)).unwrap();
