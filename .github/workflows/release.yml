@@ -1,35 +1,45 @@
-# Builds each program on its own kind of machine, and drafts a release for a tag such as v0.5.0.
+# Drafts a release for a tag such as v0.7.0. Each program is built on its own kind of machine. The draft appears as soon as those for
+# Linux are built, and the clients for macOS are added to it if their build succeeds. `.ci/release` has the steps.
 name: Release
 on:
   push:
     tags: ["v*"]
 permissions:
   contents: read
+env:
+  # Where the install script and the program look for downloads.
+  GANTRY_RELEASES: ${{ github.server_url }}/${{ github.repository }}/releases
 jobs:
-  build:
+  linux:
     strategy:
       matrix:
         include:
-          - {platform: linux-x86_64, target: x86_64-unknown-linux-gnu, runner: ubuntu-24.04, features: servers}
-          - {platform: linux-aarch64, target: aarch64-unknown-linux-gnu, runner: ubuntu-24.04-arm, features: servers}
-          - {platform: darwin-aarch64, target: aarch64-apple-darwin, runner: macos-15, features: ""}
-          - {platform: darwin-x86_64, target: x86_64-apple-darwin, runner: macos-15, features: ""}
+          - {platform: linux-x86_64, runner: ubuntu-24.04}
+          - {platform: linux-aarch64, runner: ubuntu-24.04-arm}
     runs-on: ${{ matrix.runner }}
-    env:
-      TARGET: ${{ matrix.target }}
-      FEATURES: ${{ matrix.features }}
-      # Where the program looks for the programs of other platforms.
-      GANTRY_RELEASES: ${{ github.server_url }}/${{ github.repository }}/releases
     steps:
       - uses: actions/checkout@v4
-      - run: rustup update stable && rustup target add "$TARGET"
-      - run: cargo build --locked --release -p clusterctl --target "$TARGET" --no-default-features --features "$FEATURES"
+      - run: rustup update stable
+      - run: .ci/release build ${{ matrix.platform }}
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.platform }}
-          path: target/${{ matrix.target }}/release/clusterctl
+          path: programs/${{ matrix.platform }}/clusterctl
+  macos:
+    strategy:
+      matrix:
+        platform: [darwin-aarch64, darwin-x86_64]
+    runs-on: macos-15
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup update stable
+      - run: .ci/release build ${{ matrix.platform }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.platform }}
+          path: programs/${{ matrix.platform }}/clusterctl
   publish:
-    needs: build
+    needs: linux
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -38,12 +48,23 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           path: programs
-      - run: rustup update stable && cargo xtask release --programs programs
+      - run: rustup update stable
+      - run: .ci/release pack "$GITHUB_REF_NAME"
+      - run: .ci/release publish "$GITHUB_REF_NAME"
         env:
-          # The install script gets this address.
-          GANTRY_RELEASES: ${{ github.server_url }}/${{ github.repository }}/releases
-      - name: Check that the tag is the version
-        run: test -f "target/dist/gantry_${GITHUB_REF_NAME#v}_amd64.deb"
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." target/dist/*
+          GH_TOKEN: ${{ github.token }}
+  publish-macos:
+    needs: [publish, macos]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          path: programs
+      - run: rustup update stable
+      - run: .ci/release pack "$GITHUB_REF_NAME"
+      - run: .ci/release publish "$GITHUB_REF_NAME"
         env:
           GH_TOKEN: ${{ github.token }}

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use fs_tree::check_levels;
 use fs_tree::handle::{look_at, look_below, look_in, naming, sync_file_system};
 use fs_tree::metadata::FileMetadata;
-use rustix::fs::{Advice, AtFlags, Timespec};
+use rustix::fs::{AtFlags, Timespec};
 
 use crate::block::{BLOCK_BYTES, invalid, is_zero};
 use crate::tar_reader::{TarEntry, TarKind, TarReader};
@@ -123,7 +123,8 @@ impl TarUnpacker {
                 }
                 if *size >= EARLY_WRITEBACK_BYTES {
                     // Linux starts to write the file, so the disk works while the next ones arrive.
-                    let _only_a_hint = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+                    #[cfg(target_os = "linux")]
+                    let _only_a_hint = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
                 }
             }
         }
