@@ -22,6 +22,8 @@ sync "$part"; mv "$part" "$1""#;
 pub struct Binary {
     content: Vec<u8>,
     hash: String,
+    /// The minor version of glibc 2 that it needs; `None` if it is static.
+    glibc: Option<u32>,
 }
 
 impl Binary {
@@ -36,6 +38,13 @@ impl Binary {
             if !binaries.contains_key(&facts.arch) {
                 let binary = Self::find(given, version, &facts.arch).with_context(|| ssh.to_string())?;
                 binaries.insert(facts.arch.clone(), binary);
+            }
+            if let Some(needed) = binaries[&facts.arch].glibc {
+                ensure!(
+                    facts.glibc.is_some_and(|present| present >= needed),
+                    "{ssh}: the binary is linked dynamically and needs glibc 2.{needed}, which the machine lacks. Nothing was \
+                     changed. In a checkout of Gantry, `cargo install --locked --path cli` builds a static one"
+                );
             }
         }
         Ok(binaries)
@@ -58,7 +67,7 @@ impl Binary {
         };
         ensure!(built_for == arch, "{} is for {built_for}, but the machine is {arch}", file.display());
         let hash = digest(&SHA256, &content).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(Self { content, hash })
+        Ok(Self { glibc: needed_glibc(&content), content, hash })
     }
 
     pub fn is_at(&self, machine: &Machine, path: &str) -> anyhow::Result<bool> {
@@ -74,4 +83,28 @@ impl Binary {
         }
         Ok(machine.ssh.run(r#""$1" --version"#, &[path])?.trim().trim_start_matches("clusterctl ").to_owned())
     }
+}
+
+/// Returns the newest minor version of glibc 2 that a 64-bit ELF program asks for, or `None` if it loads no library.
+pub fn needed_glibc(program: &[u8]) -> Option<u32> {
+    /// `PT_INTERP`: the type of the segment that names the dynamic linker.
+    const LINKER_SEGMENT: usize = 3;
+
+    if !program.starts_with(b"\x7fELF") {
+        return None;
+    }
+    let number = |at: usize, length: usize| {
+        let bytes = program.iter().skip(at).take(length).rev();
+        bytes.fold(0, |number, byte| (number << 8) | usize::from(*byte))
+    };
+    let (table, entry_size, count) = (number(32, 8), number(54, 2), number(56, 2));
+    if (0..count).all(|entry| number(table.saturating_add(entry * entry_size), 4) != LINKER_SEGMENT) {
+        return None;
+    }
+
+    let minor = |text: &[u8]| {
+        let version = std::str::from_utf8(text.strip_prefix(b"GLIBC_2.")?).ok()?;
+        version.split('.').next()?.parse().ok()
+    };
+    program.split(|byte| *byte == 0).filter_map(minor).max()
 }

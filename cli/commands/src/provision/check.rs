@@ -55,6 +55,8 @@ pub fn run(client: &ClientArgs, open_firewall: bool) -> anyhow::Result<()> {
         )));
     }
     check_cluster(first, &machines, &[], open_firewall)?;
+    let is_reachable = open_ingress_ports(&machines, open_firewall)?;
+    ensure!(is_reachable, "visitors cannot reach an ingress: run the commands above, or add --open-firewall");
     let ClusterView { agents, masters, .. } = first.view()?;
     for machine in MachineList::of(agents, masters).machines {
         let is_up = machine.state() != MachineState::Down
@@ -130,6 +132,37 @@ pub fn check_cluster(
         ));
     }
     Ok(())
+}
+
+/// Adds the rules that visitors need to reach the ingress of each machine, if a person agrees, and prints them otherwise. Returns
+/// whether none is missing any more.
+pub fn open_ingress_ports(machines: &[Machine], is_agreed: bool) -> anyhow::Result<bool> {
+    let mut changes = Vec::new();
+    for machine in machines.iter().filter(|machine| firewall::missing_ingress_rule(&machine.facts).is_some())
+    {
+        // The rules for the other machines may have opened them just now.
+        let facts = Machine::inspect(&machine.ssh)?.facts;
+        changes.extend(firewall::missing_ingress_rule(&facts).map(|rule| (machine, rule)));
+    }
+    if changes.is_empty() {
+        return Ok(true);
+    }
+
+    if !is_agreed {
+        terminal::announce("A firewall keeps visitors from the ingress. These commands let them in:\n");
+        for (machine, rule) in &changes {
+            terminal::announce(&format!("  {}", remote_command(&machine.ssh, rule)));
+        }
+        terminal::announce("");
+        if require_consent("Run the commands above?", "--open-firewall").is_err() {
+            return Ok(false);
+        }
+    }
+    for_each(&changes, |(machine, rule)| {
+        machine.report("opening the firewall for visitors");
+        machine.ssh.run(rule, &[]).map(drop)
+    })?;
+    Ok(true)
 }
 
 /// It exits with 1 if it has found problems.

@@ -5,6 +5,8 @@ echo "hostname $(uname -n)"
 echo "arch $(uname -m)"
 sed -n 's/^ID_LIKE="\{0,1\}\([^"]*\).*/system \1/p; s/^ID="\{0,1\}\([^"]*\).*/system \1/p' /etc/os-release 2>/dev/null || true
 for tool in docker nft ip ss sha256sum; do command -v $tool >/dev/null || echo "lacks $tool"; done
+command -v apt-get >/dev/null || command -v dnf >/dev/null || echo "lacks packages"
+getconf GNU_LIBC_VERSION 2>/dev/null || true
 [ -d /run/systemd/system ] || echo "lacks systemd"
 systemctl --quiet is-active systemd-resolved 2>/dev/null || echo "lacks systemd-resolved"
 if version=$(timeout 60 docker version --format '{{.Server.Version}}' 2>/dev/null); then echo "docker $version"; else echo "docker-stopped"; fi
@@ -16,9 +18,14 @@ fi
 if LC_ALL=C ufw status 2>/dev/null | grep -q '^Status: active'; then
     echo "firewall ufw"
     LC_ALL=C ufw status | awk '/ALLOW +Anywhere/ { print "allowed " $1 }'
+    # Only the verbose list has the ports of a profile such as "Nginx Full".
+    LC_ALL=C ufw status verbose | awk '/^Default: allow \(incoming/ || /^Anywhere +ALLOW IN +Anywhere/ { print "rule 1:65535" }
+        !/\(v6\)/ && /(ALLOW|LIMIT) IN/ { print "rule " ($1 ~ /[.]/ ? $2 : $1) }'
 elif firewall-cmd --state >/dev/null 2>&1; then
     echo "firewall firewalld $(firewall-cmd --zone=trusted --query-interface=gantry-wg 2>/dev/null)"
     for port in $(firewall-cmd --list-ports); do echo "allowed $port"; done
+    firewall-cmd --list-all | sed 's/ (.*//' | grep -oE 'target: ACCEPT|\<https?\>|port="[0-9-]+" protocol="tcp"|[0-9-]+/tcp' |
+        sed 's/^target.*/1-65535/; s/^http$/80/; s/^https$/443/; s/^port="\([^"]*\).*/\1/; s/^/rule /'
 fi
 sshd -T 2>/dev/null | sed -n 's/^port /ssh-port /p'
 data=$([ ! -e /etc/gantry/agent.conf ] || setting agent data-dir); data=${data:-/var/lib/gantry-agent}/volumes
@@ -39,6 +46,10 @@ if [ -e /etc/gantry/agent.conf ]; then
     echo "agent $(setting agent ip)"
     echo "contact $(setting agent masters)"
     echo "transfer-port $(setting agent transfer-port)"
+    if grep -qE '^[[:space:]]*ingress(-http|-https|-access-log)?[[:space:]]*=[[:space:]"]*[^f[:space:]"]' /etc/gantry/agent.conf; then
+        http=$(setting agent ingress-http); https=$(setting agent ingress-https)
+        echo "ingress ${http:-0.0.0.0:80}"; echo "ingress ${https:-0.0.0.0:443}"
+    fi
 elif [ -e /var/lib/gantry-agent/identity.json ]; then
     echo "old-data /var/lib/gantry-agent"
 fi

@@ -33,6 +33,22 @@ pub fn rules(firewall: Firewall, peers: &[IpAddr], has_ingress: bool) -> Vec<Str
     changes.map(|change| format!("firewall-cmd {change} && firewall-cmd --permanent {change}")).collect()
 }
 
+/// Returns the command that lets visitors reach a machine's ingress, if its firewall has no rule for one of the ports.
+pub fn missing_ingress_rule(facts: &Facts) -> Option<String> {
+    let firewall = facts.firewall?;
+    let is_closed = |port: &&u16| !facts.ports_with_rules.iter().any(|ports| ports.contains(port));
+    let closed: Vec<String> = facts.ingress_ports.iter().filter(is_closed).map(u16::to_string).collect();
+    if closed.is_empty() {
+        return None;
+    }
+
+    if firewall == Firewall::Ufw {
+        return Some(format!("ufw allow {}/tcp comment gantry", closed.join(",")));
+    }
+    let change: String = closed.iter().map(|port| format!(" --add-port={port}/tcp")).collect();
+    Some(format!("firewall-cmd{change} && firewall-cmd --permanent{change}"))
+}
+
 /// Returns a line that turns ufw on for a machine without a firewall, after it has allowed SSH.
 pub fn first_rules(facts: &Facts, peers: &[IpAddr], has_ingress: bool) -> String {
     let ssh = if facts.ssh_ports.is_empty() { &[22][..] } else { &facts.ssh_ports };

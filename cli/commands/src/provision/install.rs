@@ -98,11 +98,12 @@ pub fn init(client: &ClientArgs, args: &InitArgs) -> anyhow::Result<()> {
     installation.verify()?;
     advise_on_masters(&first.view()?, &machines);
     terminal::announce(&format!(
-        "\nThe cluster is ready, and {name} is your current context. Open ports 80 and 443 to your users.\n\n  \
+        "\nThe cluster is ready, and {name} is your current context. If your provider has a firewall, open ports 80 and 443 there.\n\n  \
          clusterctl compose up               deploys a project\n  \
          clusterctl env                      prints the address, the CA and a token for curl\n  \
          clusterctl ui                       opens the web UI\n  \
-         clusterctl backups enable TARGET    saves all data and keys"
+         clusterctl backups enable TARGET    saves all data and keys\n  \
+         clusterctl alerts add URL           tells you when something fails"
     ));
     if !args.host_dns && !machines.iter().any(|machine| machine.facts.lacks("systemd-resolved")) {
         terminal::announce(
@@ -204,6 +205,8 @@ impl Installation<'_> {
             };
             let (machines, others) = (inspect(self.machines)?, inspect(self.others)?);
             check::check_cluster(self.first, &machines, &others, self.wishes.options.open_firewall)?;
+            // The cluster works without visitors, and people may want to deploy before they let them in.
+            check::open_ingress_ports(&machines, self.wishes.options.open_firewall)?;
             machines.iter().for_each(|machine| machine.report("ready"));
             anyhow::Ok(())
         };
@@ -377,12 +380,36 @@ impl Installation<'_> {
         }
         let mut agent = vec![format!("--ip={ip}"), format!("--hostname={name}")];
         agent.extend((!self.wishes.options.no_ingress).then(|| "--ingress".to_owned()));
+        if machine.facts.agent.is_none() && self.needs_address_as_host(member)? {
+            agent.push("--advertise-ip".to_owned());
+        }
         agent.extend_from_slice(&self.wishes.agent);
         self.enroll(member, Service::Agent, &agent)?;
         if self.wishes.host_dns {
             machine.report(machine.ssh.run("clusterctl install host-dns", &[])?.trim());
         }
         Ok(())
+    }
+
+    /// Whether Marathon's clients must get a machine's address as the host of its tasks, because its name may lead nowhere for them.
+    /// The name is kept if every other machine resolves it to that address. A machine always knows its own, which shows nothing.
+    fn needs_address_as_host(&self, Member { machine, ip, .. }: &Member<'_>) -> anyhow::Result<bool> {
+        // An older release lacks the option.
+        if !machine.ssh.run("clusterctl agent --help", &[])?.contains("--advertise-ip") {
+            return Ok(false);
+        }
+
+        let others = self.machines.iter().chain(self.others).filter(|other| other.ssh != machine.ssh);
+        let mut is_known = false;
+        for other in others {
+            let found =
+                other.ssh.run(r#"timeout 5 getent ahosts "$1" || true"#, &[&machine.facts.hostname])?;
+            is_known = found.split_whitespace().any(|word| word.parse() == Ok(*ip));
+            if !is_known {
+                break;
+            }
+        }
+        Ok(!is_known)
     }
 
     /// Installs a service with a token of its own, unless the cluster knows it.

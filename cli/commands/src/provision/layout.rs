@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 
 use base::cold::{ColdCollect, ColdSort};
 use spec::wire::is_public_ip;
@@ -38,7 +39,13 @@ pub struct Facts {
     pub firewall: Option<Firewall>,
     /// Those that the firewall opens to all, such as `8080/tcp`.
     pub allowed_ports: Vec<String>,
+    /// The TCP ports that the firewall opens to anyone at all, if only to a balancer.
+    pub ports_with_rules: Vec<RangeInclusive<u16>>,
+    /// Where visitors reach the installed ingress.
+    pub ingress_ports: Vec<u16>,
     pub ssh_ports: Vec<u16>,
+    /// The minor version of glibc 2, if that is its C library.
+    pub glibc: Option<u32>,
     pub volumes_file_system: String,
     pub transfer_port: Option<u16>,
     pub addresses: Vec<IpAddr>,
@@ -89,6 +96,12 @@ impl Facts {
                     facts.firewall = Some(Firewall::Firewalld { trusts_tunnel: value.ends_with("yes") })
                 }
                 "allowed" => facts.allowed_ports.extend(allowed_ports(value)),
+                "rule" => facts.ports_with_rules.extend(tcp_ranges(value)),
+                "ingress" => {
+                    let address = value.parse::<SocketAddr>().ok().filter(|at| !at.ip().is_loopback());
+                    facts.ingress_ports.extend(address.map(|at| at.port()));
+                }
+                "glibc" => facts.glibc = value.split('.').nth(1).and_then(|minor| minor.parse().ok()),
                 "ssh-port" => facts.ssh_ports.extend(value.parse::<u16>()),
                 "volumes-on" => facts.volumes_file_system = text,
                 "transfer-port" => facts.transfer_port = value.parse().ok(),
@@ -132,8 +145,11 @@ impl Facts {
                 "Docker's snap cannot mount the agent's directories: run `snap remove docker`, and use the package docker.io".to_owned(),
             );
         }
-        if self.lacks("docker") && self.systems.iter().any(|system| ["rhel", "centos"].contains(&&**system)) {
+        let is_like = |name: &str| self.systems.iter().any(|system| system == name);
+        if self.lacks("docker") && (is_like("rhel") || is_like("centos")) && !is_like("amzn") {
             problems.push(format!("its distribution has no Docker: run `{DOCKER_REPOSITORY}` there"));
+        } else if self.lacks("packages") && (self.lacks("docker") || self.lacks("nft")) {
+            problems.push("it has neither apt-get nor dnf: install Docker and nftables yourself".to_owned());
         }
         if ["tmpfs", "ramfs"].contains(&&*self.volumes_file_system) {
             problems.push("its volumes would be kept in memory: mount a disk at /var/lib".to_owned());
@@ -171,6 +187,18 @@ fn allowed_ports(rule: &str) -> Vec<String> {
         .split(',')
         .flat_map(|port| protocols.iter().map(move |protocol| format!("{port}/{protocol}")))
         .collect()
+}
+
+/// Reads the TCP ports of a rule such as `80,443/tcp`, `8000:8100` or `8000-8100/tcp`.
+fn tcp_ranges(rule: &str) -> Vec<RangeInclusive<u16>> {
+    let range = |ports: &str| {
+        let (first, last) = ports.split_once([':', '-']).unwrap_or((ports, ports));
+        Some(first.parse().ok()?..=last.parse().ok()?)
+    };
+    match rule.split_once('/').unwrap_or((rule, "tcp")) {
+        (ports, "tcp") => ports.split(',').filter_map(range).collect(),
+        _ => Vec::new(),
+    }
 }
 
 /// Reads an address of `ss`, such as `*:80`, `[::]:80` or `127.0.0.53%lo:53`.

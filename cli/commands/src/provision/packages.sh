@@ -14,11 +14,10 @@ if command -v apt-get >/dev/null; then
     docker="ca-certificates apparmor docker.io"
     ! apt-cache show docker-cli 2>/dev/null | grep -q '^Source: docker.io' || docker="docker-cli $docker"
     quietly apt-get install -y -o DPkg::Lock::Timeout=300 $(need docker "$docker") $(need nft nftables)
-elif command -v dnf >/dev/null; then
-    # On Red Hat systems the package `docker` is Podman.
-    quietly dnf install -y $(need docker moby-engine) $(need nft nftables)
 else
-    echo "it has neither apt-get nor dnf: install Docker and nftables yourself" >&2
-    exit 1
+    # On Red Hat systems the package `docker` is Podman.
+    docker=moby-engine
+    ! grep -Eqx 'ID="?amzn"?' /etc/os-release || docker=docker
+    quietly dnf install -y $(need docker $docker) $(need nft nftables)
 fi
 timeout 60 docker version >/dev/null 2>&1 || quietly systemctl enable --now docker

@@ -80,6 +80,10 @@ fn versions_are_compared_by_number() {
 fn machines_that_would_fail_later_are_refused_with_what_to_do() {
     for (lines, advice) in [
         ("system rocky, system rhel centos fedora, lacks docker", "dnf install -y docker-ce"),
+        (
+            "system amzn, system centos rhel fedora, lacks docker, lacks packages",
+            "install Docker and nftables yourself",
+        ),
         ("docker-snap", "snap remove docker"),
         ("volumes-on tmpfs", "mount a disk"),
     ] {
@@ -126,4 +130,40 @@ fn an_upgrade_stops_at_a_new_problem_and_at_a_mirror_that_stands_still() {
     assert_eq!(check(state(&["/old"], 3)), "");
     assert!(check(state(&["/new"], 3)).contains("/new has a new problem"));
     assert!(check(state(&[], 2)).contains("mirror of /db"));
+}
+
+#[test]
+fn a_port_of_an_ingress_without_any_rule_is_a_missing_rule() {
+    let missing = |lines: &str| {
+        let machine = facts(&format!("ingress 0.0.0.0:80, ingress 0.0.0.0:443, {lines}"));
+        super::firewall::missing_ingress_rule(&machine).unwrap_or_default()
+    };
+    assert_eq!(missing("firewall ufw, rule 22/tcp, rule Anywhere"), "ufw allow 80,443/tcp comment gantry");
+    assert_eq!(missing("firewall ufw, rule 80, rule 443/udp"), "ufw allow 443/tcp comment gantry");
+    assert_eq!(
+        missing("firewall firewalld no, rule 80"),
+        "firewall-cmd --add-port=443/tcp && firewall-cmd --permanent --add-port=443/tcp"
+    );
+    for open in [
+        "firewall ufw, rule 80,443/tcp",
+        "firewall ufw, rule 1:65535",
+        "firewall firewalld no, rule 80-443/tcp",
+        "",
+    ] {
+        assert_eq!(missing(open), "", "{open}");
+    }
+    assert_eq!(super::firewall::missing_ingress_rule(&facts("firewall ufw, ingress 127.0.0.1:80")), None);
+}
+
+#[test]
+fn a_dynamic_program_needs_the_glibc_that_it_names() {
+    let program = |segment: u8| {
+        let mut elf = [0; 64 + 56];
+        elf[..4].copy_from_slice(b"\x7fELF");
+        (elf[32], elf[54], elf[56], elf[64]) = (64, 56, 1, segment);
+        [&elf[..], b"GLIBC_2.2.5\0GLIBC_2.39\0GLIBC_2.4\0"].concat()
+    };
+    assert_eq!([1, 3].map(|segment| super::binary::needed_glibc(&program(segment))), [None, Some(39)]);
+    assert_eq!(super::binary::needed_glibc(b"\x7fELF"), None);
+    assert_eq!(facts("glibc 2.36").glibc, Some(36));
 }
