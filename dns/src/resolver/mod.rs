@@ -3,6 +3,9 @@
 //! wait for the masters, those with the most questions get the last answers. Other names are answered by `forward`, which caches
 //! them.
 //!
+//! Masters also know two kinds of names outside of their zone: those of the addresses of tasks, and the host names of agents. So
+//! they are asked first about any name that `forward` has no address for, and refuse those that they don't know.
+//!
 //! A resolver answers `TXT _cluster.<domain>` with the id of its cluster, so that agents on one machine can
 //! tell whether they may share an address ([`cluster_at`]).
 
@@ -21,6 +24,7 @@ use system::connection_limits::ConnectionSlot;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -31,7 +35,7 @@ use crate::resolver::masters::MasterLookup;
 use crate::server::sockets::{self, AnswerSource, Handler};
 use crate::wire::answer::{self, ZoneAnswer};
 use crate::wire::packet::{self, DnsTransport, Query};
-use crate::zone::{fqdn, is_valid_domain};
+use crate::zone::{Zone, fqdn, is_valid_domain};
 
 /// Label of the name whose TXT record is the id of the cluster.
 const CLUSTER_LABEL: &str = "_cluster";
@@ -39,6 +43,9 @@ const CLUSTER_LABEL: &str = "_cluster";
 /// Time for the question which cluster a resolver serves. A machine that has just booted may be slow.
 const CLUSTER_TIMEOUTS: Timeouts =
     Timeouts { resend: Duration::from_millis(500), total: Duration::from_secs(2) };
+
+/// Time for which the masters may delay a name that probably is one of the internet. It allows for one lost datagram.
+const OUTSIDE_DELAY_MAX: Duration = Duration::from_millis(200);
 
 /// The cluster that a resolver serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,13 +166,39 @@ struct ListenerHandler {
 }
 
 impl ListenerHandler {
-    /// Names outside of the cluster keep their loopback addresses: there they have the usual meaning.
+    /// Adapts an answer of the masters. Those from outside keep their loopback addresses, which have the usual meaning there.
     fn for_clients(&self, reply: Vec<u8>, query: &Query, via: DnsTransport) -> Vec<u8> {
-        let address = *self.loopback_as.borrow();
-        match address.filter(|_| self.resolver.apex.zone_of(&query.name)) {
+        match *self.loopback_as.borrow() {
             Some(address) => answer::replace_loopback(reply, address, query, via),
             None => reply,
         }
+    }
+
+    /// Asks the masters about a name outside of their zone. `None` if they don't know it.
+    async fn ask_masters_first(
+        &self,
+        query: &Query,
+        packet: &[u8],
+        via: DnsTransport,
+        client: IpAddr,
+        slot: ConnectionSlot,
+    ) -> Option<Vec<u8>> {
+        let (masters, question) = (self.resolver.masters.clone(), packet.to_vec());
+        // It goes on after the timeout, so that later questions know if no master answers.
+        let asking = tokio::spawn(async move {
+            tokio::select! {
+                reply = masters.answer(&question, via, client) => Some(reply),
+                () = slot.closed() => None,
+            }
+        });
+        let is_probably_outside = query.kind != RecordType::PTR && query.name.num_labels() > 1;
+        let patience = if is_probably_outside { OUTSIDE_DELAY_MAX } else { Duration::MAX };
+
+        let reply = match timeout(patience, asking).await {
+            Ok(Ok(Some(reply))) => reply,
+            _ => self.resolver.masters.last_answer(packet, via)?,
+        };
+        (!forward::is_failure(&reply)).then_some(reply)
     }
 }
 
@@ -177,16 +210,16 @@ impl Handler for ListenerHandler {
             return Some(packet::error(packet, ResponseCode::Refused));
         }
         let reply = self.resolver.answer_now(query, packet, via)?;
-        Some(self.for_clients(reply, query, via))
+        let is_of_masters = self.resolver.apex.zone_of(&query.name);
+        Some(if is_of_masters { self.for_clients(reply, query, via) } else { reply })
     }
 
     fn upstream(&self) -> &Upstream {
         &self.resolver.upstream
     }
 
-    /// Masters know the names of the addresses of tasks.
     fn source(&self, query: &Query) -> AnswerSource {
-        let is_of_cluster = self.resolver.apex.zone_of(&query.name) || query.kind == RecordType::PTR;
+        let is_of_cluster = self.resolver.apex.zone_of(&query.name) || Zone::may_answer_outside(query.kind);
         if is_of_cluster { AnswerSource::Cluster } else { AnswerSource::Outside }
     }
 
@@ -206,18 +239,18 @@ impl Handler for ListenerHandler {
         client: IpAddr,
         slot: ConnectionSlot,
     ) -> Option<Vec<u8>> {
-        let reply = match source {
-            AnswerSource::Cluster => tokio::select! {
+        if source == AnswerSource::Outside {
+            return Some(self.resolver.upstream.answer(packet, via, client, slot).await);
+        }
+        let reply = if self.resolver.apex.zone_of(&query.name) {
+            tokio::select! {
                 reply = self.resolver.masters.answer(packet, via, client) => reply,
                 () = slot.closed() => return Some(self.answer_without_slot(query, packet, via)),
-            },
-            AnswerSource::Outside => self.resolver.upstream.answer(packet, via, client, slot).await,
+            }
+        } else {
+            self.ask_masters_first(query, packet, via, client, slot).await?
         };
-        // Masters refuse questions about the addresses of other machines.
-        let is_unknown = source == AnswerSource::Cluster
-            && !self.resolver.apex.zone_of(&query.name)
-            && forward::is_failure(&reply);
-        (!is_unknown).then(|| self.for_clients(reply, query, via))
+        Some(self.for_clients(reply, query, via))
     }
 }
 
@@ -238,7 +271,13 @@ impl ClusterResolver {
             return self.masters.answer_now(packet, via);
         }
         // The name of an address may be one of the cluster.
-        if query.kind == RecordType::PTR { None } else { self.upstream.answer_now(packet, via) }
+        if query.kind == RecordType::PTR {
+            return None;
+        }
+        // A name that is missing outside may be that of a machine which has just joined.
+        let is_final =
+            |reply: &Vec<u8>| !query.kind.is_ip_addr() || packet::code(reply) == ResponseCode::NoError;
+        self.upstream.answer_now(packet, via).filter(is_final)
     }
 
     fn asks_for_cluster(&self, query: &Query) -> bool {

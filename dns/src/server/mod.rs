@@ -159,13 +159,13 @@ impl Handler for MasterNames {
             return Some(packet::error(packet, ResponseCode::ServFail));
         }
         if !zone.contains(&query.name) {
-            if query.kind == RecordType::PTR {
+            if Zone::may_answer_outside(query.kind) {
                 let is_answering = self.is_answering(query.accepts_stale());
-                if let Some(found) = zone.lookup_address(&query.name).filter(|_| is_answering) {
+                if let Some(found) = zone.lookup_outside(&query.name, query.kind).filter(|_| is_answering) {
                     return Some(answer::encode(query, &found, via));
                 }
                 if !is_answering && !query.recursion_desired {
-                    // To the resolver of an agent, a refusal would say that no master knows the address.
+                    // To the resolver of an agent, a refusal would say that no master knows the name.
                     return Some(packet::error(packet, ResponseCode::ServFail));
                 }
             }

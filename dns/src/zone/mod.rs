@@ -71,6 +71,8 @@ pub struct Zone {
     agents: Arc<[IpAddr]>,
     /// The addresses of all agents, also of those that are silent or lost, in order, each once.
     machines: Arc<[IpAddr]>,
+    /// The addresses of the agents by their host names, which lie outside of the zone.
+    machine_names: Arc<HashMap<String, IpAddr>>,
     /// The tasks by [`EndpointReadiness`], each in one of the maps, so that a shared name finds those that it contains
     /// without reading others.
     tasks: [OrdMap<TaskKey, Arc<TaskEntry>>; EndpointReadiness::ALL.len()],
@@ -102,6 +104,7 @@ impl Zone {
             name_servers: Arc::new([]),
             agents: Arc::new([]),
             machines: Arc::new([]),
+            machine_names: Arc::default(),
             tasks: Default::default(),
             hashes: TaskHashIndex::default(),
             addresses: AddressIndex::default(),
@@ -227,6 +230,28 @@ impl Zone {
     /// Sets the addresses of all agents, also of those that are silent or lost.
     pub fn set_machines(&mut self, agents: impl IntoIterator<Item = IpAddr>) {
         self.machines = in_order(agents);
+    }
+
+    /// Sets the host names of agents. Of several agents with one name, the last counts.
+    pub fn set_machine_names<'a>(&mut self, agents: impl IntoIterator<Item = (&'a str, IpAddr)>) {
+        let named = agents.into_iter().filter(|(name, _)| name.parse::<IpAddr>().is_err());
+        self.machine_names = Arc::new(named.map(|(name, ip)| (machine_key(name), ip)).collect());
+    }
+
+    /// Whether masters may know the answer to a question of this kind, although its name is outside of the zone.
+    pub(crate) fn may_answer_outside(kind: RecordType) -> bool {
+        kind == RecordType::PTR || kind.is_ip_addr()
+    }
+
+    /// Answers such a question: for the name of a task's address, or for the address of an agent's host name, which the API gives to
+    /// clients as the `host` of a task. `None` if the cluster doesn't know the name.
+    pub(crate) fn lookup_outside(&self, name: &Name, kind: RecordType) -> Option<ZoneAnswer> {
+        if kind == RecordType::PTR {
+            return self.lookup_address(name);
+        }
+        let ip = *self.machine_names.get(&machine_key(&name.to_ascii()))?;
+        let selection = Selection { seed: 0, chosen: 0, bytes: usize::from(u16::MAX) };
+        Some(NameRecords::addresses([ip]).answer(name, kind, self.settings.ttl, selection))
     }
 
     /// Whether an agent or a master has this address.
@@ -576,6 +601,10 @@ pub fn is_valid_domain(text: &str) -> bool {
         (1..=63).contains(&label.len()) && inner && plain
     };
     text.len() <= 100 && text.split('.').all(label)
+}
+
+fn machine_key(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
 }
 
 /// Returns the addresses in their order, each once.

@@ -63,6 +63,35 @@ async fn cluster_names_are_not_cached_while_a_master_answers() {
 }
 
 #[tokio::test]
+async fn the_host_names_of_agents_resolve_also_without_a_master() {
+    let zone = zone([]);
+    let master = server(zone.clone(), Upstream::none()).await;
+    let (agent, _masters) = agent(vec![master.at], Upstream::none()).await;
+    assert_eq!(code(agent.at, "m1.").await, ResponseCode::Refused);
+
+    let machines = [("m1", [10, 0, 0, 1].into()), ("M2.novalocal", [10, 0, 0, 2].into())];
+    zone.update(|zone| zone.set_machine_names(machines));
+    for server in [master.at, agent.at] {
+        assert_eq!(first(&ask(server, "M1.", RecordType::A).await), "10.0.0.1");
+        let other_family = ask(server, "m1.", RecordType::AAAA).await;
+        assert_eq!(
+            (other_family.metadata.response_code, other_family.answers.len()),
+            (ResponseCode::NoError, 0)
+        );
+        // On a busy machine the first answer may come too late, and is then kept for the next question.
+        let began = Instant::now();
+        while code(server, "m2.novalocal.").await != ResponseCode::NoError {
+            assert!(began.elapsed() < SOON);
+        }
+        assert_eq!(first(&ask(server, "m2.novalocal.", RecordType::A).await), "10.0.0.2");
+    }
+
+    master.stop().await;
+    assert_eq!(first(&ask(agent.at, "m1.", RecordType::A).await), "10.0.0.1");
+    assert_eq!(first(&ask(agent.at, "m2.novalocal.", RecordType::A).await), "10.0.0.2");
+}
+
+#[tokio::test]
 async fn without_a_master_the_last_answer_is_used() {
     let (one, two) = (zone([task("web", 1)]), zone([task("web", 2)]));
     let (first_master, second) =

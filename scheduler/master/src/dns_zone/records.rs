@@ -189,6 +189,9 @@ fn set_agents(zone: &mut Zone, state: &State) {
     let named = not_lost().filter(|agent| are_all_unresponsive || !agent.names_withdrawn);
     zone.set_agents(named.map(|agent| agent.info.ip));
     zone.set_machines(state.agents.values().map(|agent| agent.info.ip));
+    // A machine that was installed anew has a lost agent of the same name.
+    let lost = state.agents.values().filter(|agent| agent.presence == Presence::Lost);
+    zone.set_machine_names(lost.chain(not_lost()).map(|agent| (agent.info.hostname.as_str(), agent.info.ip)));
 }
 
 /// Returns the zone serial of a log index. Serials have 32 bits and wrap around (RFC 1982).
