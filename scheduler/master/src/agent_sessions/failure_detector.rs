@@ -18,7 +18,7 @@
 //! time as after an election.
 //!
 //! Long before an agent is lost, its tasks leave the DNS names that they share with others: after `NAMES_TIMEOUT`, or later while
-//! a new leader still waits for its agents. Within a minute that happens to as many agents as may be declared lost. The tasks are
+//! the new leader of a large cluster still waits for its agents. Within a minute that happens to as many agents as may be declared lost. The tasks are
 //! back in these names as soon as the agent is heard again.
 //!
 //! From then on tasks that the agent has not confirmed start on other agents: they were placed just before the silence of this
@@ -52,9 +52,11 @@ use crate::context::MasterContext;
 pub const SILENT_AFTER: Duration = Duration::from_millis(2 * AGENT_HEARTBEAT_MILLIS + 500);
 /// Silence after which the tasks of an agent leave the names that they share with others.
 const NAMES_TIMEOUT: Duration = Duration::from_millis(SESSION_TIMEOUT_MILLIS);
-/// Takes the place of [`NAMES_TIMEOUT`] for agents that have had no session with this leader, or none since it was cut off.
-/// They look for the leader for up to ten seconds before they leave the old one, and thousands may come at once.
-const TIMEOUT_AFTER_ELECTION: Duration = Duration::from_secs(30);
+/// The longest time that takes the place of [`NAMES_TIMEOUT`] for agents that have had no session with this leader. All get it
+/// after the leader was cut off, since the pauses between their attempts have grown meanwhile.
+const RETURN_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+/// After an election all agents come at once. They get one more second for each this many of them.
+const RETURNS_PER_SECOND: usize = 200;
 /// Number of agents with tasks that may always be declared lost within [`LOSS_WINDOW`].
 const LOSSES_MIN: usize = 3;
 /// One of this many agents with tasks may be declared lost within [`LOSS_WINDOW`].
@@ -76,6 +78,10 @@ pub struct FailureDetector {
     reported: BTreeMap<AgentId, Arc<MachineConditions>>,
     /// Time of the first check, or of the first one after the leader was cut off.
     began: Option<Duration>,
+    /// Whether the leader was cut off before `began`.
+    was_cut_off: bool,
+    /// Time from `began` within which agents that are alive have found this leader.
+    return_timeout: Duration,
     /// Time since which the leader assumes that it is cut off, if it does.
     cut_off_since: Option<Duration>,
     /// Agents with tasks that were declared lost.
@@ -165,6 +171,11 @@ impl ObservedSessions {
     }
 }
 
+fn return_timeout_after_election(agents: usize) -> Duration {
+    let queueing = Duration::from_secs((agents / RETURNS_PER_SECOND) as u64);
+    (NAMES_TIMEOUT + queueing).min(RETURN_TIMEOUT_MAX)
+}
+
 fn is_not_lost(agent: &Agent) -> bool {
     agent.presence == Presence::NotLost
 }
@@ -211,6 +222,11 @@ impl FailureDetector {
         self.note_reports(state, sessions);
         let is_cut_off = is_leader_cut_off(state, |agent| self.silent_since.contains_key(agent));
         self.note_cut_off(is_cut_off, now);
+        self.return_timeout = if self.was_cut_off {
+            RETURN_TIMEOUT_MAX
+        } else {
+            return_timeout_after_election(state.agents.len())
+        };
         self.declared_lost.expire(now);
         // Agents that were declared lost recently still count for the limit.
         let recently_lost = self.declared_lost.0.keys().filter(|agent| !is_present(agent)).count();
@@ -275,7 +291,7 @@ impl FailureDetector {
             self.cut_off_since.get_or_insert(now);
         } else if self.cut_off_since.take().is_some_and(|since| now.saturating_sub(since) >= SILENT_AFTER) {
             self.disconnected_since.values_mut().for_each(|since| *since = now);
-            self.began = Some(now);
+            (self.began, self.was_cut_off) = (Some(now), true);
         }
     }
 
@@ -287,7 +303,7 @@ impl FailureDetector {
         }
         let is_unheard = self.disconnected_since.get(agent).is_some_and(|since| Some(*since) == self.began);
         if is_unheard {
-            return self.began.is_some_and(|began| now.saturating_sub(began) >= TIMEOUT_AFTER_ELECTION);
+            return self.began.is_some_and(|began| now.saturating_sub(began) >= self.return_timeout);
         }
         self.silent_since.get(agent).is_some_and(|since| now.saturating_sub(*since) >= NAMES_TIMEOUT)
     }

@@ -263,8 +263,8 @@ fn the_silence_of_an_agent_goes_on_under_the_next_leader() {
     };
     // 30 s since its names have left, and the 10 s before.
     assert_eq!(check(&["b"], 500), Some((Some(460), false)));
-    assert_eq!(check(&["b"], 529), Some((Some(460), false)), "it may still find this leader");
-    assert_eq!(check(&["b"], 530), Some((Some(460), true)));
+    assert_eq!(check(&["b"], 509), Some((Some(460), false)), "it may still find this leader");
+    assert_eq!(check(&["b"], 510), Some((Some(460), true)));
     assert_eq!(check(&["a", "b"], 531), None);
 }
 
@@ -286,7 +286,7 @@ fn an_agent_without_a_session_with_this_leader_gets_no_tasks() {
 }
 
 #[test]
-fn an_agent_is_unresponsive_after_10_s_and_later_after_an_election() {
+fn an_agent_is_unresponsive_after_10_s_also_after_an_election() {
     let state = fixture::cluster(&[("a", ""), ("b", "")]);
     let mut detector = FailureDetector::default();
     // Seconds, agents with a session, unresponsive agents. This leader never hears from `b`.
@@ -294,11 +294,11 @@ fn an_agent_is_unresponsive_after_10_s_and_later_after_an_election() {
         (0, &["a"], &[]),
         (1, &["a"], &[]),
         (2, &[], &[]),
-        (11, &[], &[]),
-        (12, &[], &["a"]),
-        (29, &[], &["a"]),
-        (30, &[], &["a", "b"]),
-        (31, &["a"], &["b"]),
+        (9, &[], &[]),
+        (10, &[], &["b"]),
+        (11, &[], &["b"]),
+        (12, &[], &["a", "b"]),
+        (13, &["a"], &["b"]),
     ];
     for (second, connected, expected) in table {
         let connected = ids(connected).into_iter().collect();
@@ -307,6 +307,13 @@ fn an_agent_is_unresponsive_after_10_s_and_later_after_an_election() {
         let unresponsive: Vec<AgentId> = unresponsive.map(|(agent, _)| agent).collect();
         assert_eq!(unresponsive, ids(expected), "at {second} s");
     }
+}
+
+#[test]
+fn the_agents_of_a_large_cluster_get_more_time_after_an_election() {
+    let seconds =
+        [3, 199, 1_000, 4_000, 10_000].map(|agents| return_timeout_after_election(agents).as_secs());
+    assert_eq!(seconds, [10, 10, 15, 30, 30]);
 }
 
 /// An agent may register and stop in the half second before the first check.
@@ -347,8 +354,7 @@ fn names_of_silent_agents_leave_dns_three_a_minute_and_return_at_once() {
     // Seconds, agents with a session, agents whose names leave DNS, and those whose names are back.
     type Row = (u64, &'static [&'static str], &'static [&'static str], &'static [&'static str]);
     let table: [Row; 9] = [
-        // This leader has not heard from `e` yet.
-        (1, &["a", "b", "c", "d"], &[], &[]),
+        (1, &["a", "b", "c", "d", "e"], &[], &[]),
         (2, &[], &[], &[]),
         (11, &[], &[], &[]),
         (12, &[], &["a", "b", "c"], &[]),
