@@ -39,6 +39,27 @@ fn violations(document: Value) -> Vec<(String, String)> {
 }
 
 #[test]
+fn the_missing_number_of_a_strategy_has_the_default_of_the_app() {
+    let numbers =
+        |app: App| (app.upgrade_strategy.minimum_health_capacity, app.upgrade_strategy.maximum_over_capacity);
+    let created = |indexed: bool, strategy: Value| {
+        let document = json!({"id": "/a", "cmd": "true", "indexed": indexed, "upgradeStrategy": strategy});
+        create(&document, &Features::default()).map(numbers)
+    };
+    assert_eq!(created(false, json!({"minimumHealthCapacity": 0})).unwrap(), (0.0, 1.0));
+    assert_eq!(created(false, json!({"maximumOverCapacity": 0.5, "canary": 0})).unwrap(), (1.0, 0.5));
+    assert_eq!(created(true, json!({"minimumHealthCapacity": 0})).unwrap(), (0.0, 0.0));
+    assert!(created(true, json!({"maximumOverCapacity": 1})).is_err());
+    assert!(created(false, json!({"minimumHealthCapacity": 2})).is_err());
+
+    let before = updated(json!({"upgradeStrategy": {"maximumOverCapacity": 0.5}})).unwrap();
+    assert_eq!(
+        numbers(define(&before, json!({"upgradeStrategy": {"minimumHealthCapacity": 0}}))),
+        (0.0, 1.0)
+    );
+}
+
+#[test]
 fn fields_missing_in_an_update_keep_their_value() {
     let app = updated(json!({"instances": 5, "env": {"C": "3"}, "cmd": null, "id": "/other"})).unwrap();
     let before = existing();

@@ -110,3 +110,10 @@ impl RawApp {
         self.port_mappings().map_or_else(definitions, <[PortMapping]>::len)
     }
 }
+
+/// The only number of Marathon's that an `upgradeStrategy` has. The other gets the default that the app would have without the object.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum HalfStrategy {
+    OverCapacity(f64),
+    HealthCapacity(f64),
+}

@@ -30,8 +30,10 @@ pub(super) fn merge(current: &App, mut update: RawApp) -> RawApp {
     let is_rolling = current.upgrade_strategy.minimum_health_capacity == 1.0
         && current.upgrade_strategy.maximum_over_capacity == 1.0;
     let upgrade_strategy = Some(current.upgrade_strategy).filter(|_| !(begins_to_write && is_rolling));
+    let upgrade_strategy = upgrade_strategy.filter(|_| update.half_strategy.is_none());
     RawApp {
         upgrade_strategy: update.upgrade_strategy.or(upgrade_strategy),
+        half_strategy: update.half_strategy,
         release: update.release.or(current.upgrade_strategy.release),
         stop_after_seconds: update.stop_after_seconds.or(stop_after_seconds),
         unreachable_strategy: update.unreachable_strategy.or(unreachable_strategy),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::app::context::AppRoles;
 use crate::app::model::*;
+use crate::app::raw::HalfStrategy;
 use crate::app::raw::{RawApp, RawContainer};
 use crate::validation::features::Features;
 
@@ -130,6 +131,11 @@ fn strategies(raw: &mut RawApp) {
     };
     let resident = resident || !shared.is_empty();
     let upgrade = raw.upgrade_strategy.get_or_insert_with(|| UpgradeStrategy::new(over, healthy));
+    match raw.half_strategy.take() {
+        Some(HalfStrategy::OverCapacity(share)) => upgrade.maximum_over_capacity = share,
+        Some(HalfStrategy::HealthCapacity(share)) => upgrade.minimum_health_capacity = share,
+        None => {}
+    }
     // No agent has room for a second one. Many documents name Marathon's default, so another number is no error.
     if raw.per_agent == Some(true) {
         upgrade.maximum_over_capacity = 0.0;

@@ -22,6 +22,7 @@ use serde_json::Value;
 
 use super::fields::FIELDS;
 use super::model::*;
+use super::raw::HalfStrategy;
 use super::raw::{RawApp, RawLimit, RawLimits};
 use crate::validation::field::Field;
 use crate::validation::violation::{Violation, Violations};
@@ -211,23 +212,26 @@ pub(super) fn stop_after(app: &JsonObject<'_>) -> Option<u32> {
 const OVER_CAPACITY: &str = "maximumOverCapacity";
 const HEALTH_CAPACITY: &str = "minimumHealthCapacity";
 
-/// Parses Marathon's part of the strategy. Both numbers are required if the object exists (marathon.md section
-/// 2.1), unless it contains only fields that [`release`] parses.
+/// Parses Marathon's part of the strategy, if it has both numbers. [`half_strategy`] parses a single one.
 pub(super) fn upgrade(node: JsonNode<'_>) -> Option<UpgradeStrategy> {
     let object = node.object()?;
     object.ignore(&RELEASE_FIELDS);
-    let has = |names: &[&'static str]| names.iter().any(|&name| object.get(name).is_some());
-    if has(&RELEASE_FIELDS) && !has(&[OVER_CAPACITY, HEALTH_CAPACITY]) {
-        return None;
-    }
-    let over = object.required(OVER_CAPACITY, fraction);
-    let healthy = object.required(HEALTH_CAPACITY, fraction);
-    // Old releases had a default for each.
-    for missing in [OVER_CAPACITY, HEALTH_CAPACITY].into_iter().filter(|name| !has(&[*name])) {
-        object
-            .field_error::<()>(missing, "write it as well: 1 is the value of an app without upgradeStrategy");
-    }
+    let (over, healthy) = (object.get(OVER_CAPACITY), object.get(HEALTH_CAPACITY));
+    let (over, healthy) = over.zip(healthy).map(|(over, healthy)| (fraction(over), fraction(healthy)))?;
     Some(UpgradeStrategy::new(over?, healthy?))
+}
+
+/// Parses a strategy with only one of Marathon's numbers. Marathon 1.11 rejects that, but earlier releases had a default for each,
+/// and many files rely on it.
+pub(super) fn half_strategy(app: &JsonObject<'_>) -> Option<HalfStrategy> {
+    let strategy = app.get("upgradeStrategy").filter(|node| node.value().is_object())?.object()?;
+    // [`upgrade`] finds the unknown fields.
+    strategy.ignore_others();
+    match (strategy.get(OVER_CAPACITY), strategy.get(HEALTH_CAPACITY)) {
+        (Some(over), None) => fraction(over).map(HalfStrategy::OverCapacity),
+        (None, Some(healthy)) => fraction(healthy).map(HalfStrategy::HealthCapacity),
+        _ => None,
+    }
 }
 
 const RELEASE_FIELDS: [&str; 5] =

@@ -31,7 +31,7 @@ use super::fields::FieldShape::{List, Map, One};
 use super::fields::PlainField;
 use super::model::*;
 use super::normalize::finish;
-use super::raw::{RawContainer, RawIpAddress, RawLimits};
+use super::raw::{HalfStrategy, RawContainer, RawIpAddress, RawLimits};
 use super::read::grammar::*;
 use super::read::json::{JsonNode, JsonObject};
 use super::read::*;
@@ -232,6 +232,7 @@ app_fields! {
     }, read unreachable, stored unreachable;
     18 upgrade_strategy "upgradeStrategy": always UpgradeStrategy = UpgradeStrategy::new(1.0, 1.0),
         read upgrade, stored upgrade;
+    also half_strategy: Option<HalfStrategy> = half_strategy;
     also uris: Option<Vec<String>> = |app| app.optional("uris", |node| node.list(short_text));
     /// The user as whom the command runs. A `DOCKER` container has that of its image, or the parameter
     /// `user`.
