@@ -53,6 +53,10 @@ pub enum Mutant {
     StaleReads,
     /// A rolling replacement does not wait for healthy tasks.
     IgnoreMinimum,
+    /// Surplus tasks are chosen by their age, whether they serve or not.
+    StopServingFirst,
+    /// A canary that another release supersedes stops, however few other tasks are healthy.
+    StopNeededCanary,
     /// The leader writes the newest format even if a master cannot read it.
     IgnoreOldMasters,
     /// The number of restarts of a run is not limited.

@@ -94,7 +94,7 @@ pub struct SimCluster {
     cleared_at: Millis,
     /// How often they were.
     clearings: u32,
-    plan: SimPlan,
+    pub(crate) plan: SimPlan,
 }
 
 impl SimCluster {

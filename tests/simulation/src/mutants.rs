@@ -43,6 +43,8 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::SwapEntries), 60),
     (SimMutant::Master(MasterMutant::StaleReads), 60),
     (SimMutant::Master(MasterMutant::IgnoreMinimum), 60),
+    (SimMutant::Master(MasterMutant::StopServingFirst), 120),
+    (SimMutant::Master(MasterMutant::StopNeededCanary), 300),
     (SimMutant::Master(MasterMutant::IgnoreOldMasters), 10),
     (SimMutant::Master(MasterMutant::EndlessRestarts), 60),
     (SimMutant::Master(MasterMutant::KeepRuns), 60),

@@ -63,6 +63,10 @@ impl SimCluster {
         let pause = self.bus.between(100, 3_500);
         self.bus.after(pause, SimEvent::Nemesis);
         self.disturb_time();
+        // In the other runs, more releases get to their end.
+        if self.plan.clients > 0 && self.seed % 3 == 1 {
+            self.machines.iter_mut().for_each(|machine| machine.sicken_containers(&mut self.bus));
+        }
         let choice = self.bus.rng.u32(0..134);
         if self.membership_faults.is_paused() && !(53..81).contains(&choice) {
             return;

@@ -22,6 +22,14 @@ fn more_simulated_clusters_keep_all_invariants() {
     check_seeds(40..200);
 }
 
+/// In the first, a canary is superseded while a stable task is missing. In the second, an agent returns 76 ms after its loss.
+#[test]
+fn seeds_that_have_failed_keep_all_invariants() {
+    for seed in [8_201_876, 8_200_596] {
+        check_seeds(seed..seed + 1);
+    }
+}
+
 fn check_seeds(seeds: Range<u64>) {
     let next = AtomicU64::new(seeds.start);
     let run = || {

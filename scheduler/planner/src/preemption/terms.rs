@@ -178,13 +178,15 @@ impl Terms for EvictionTerms<'_> {
             Some(least) if occupant.is_healthy && self.healthy[occupant.tenant] <= least => Harm::Health,
             _ => Harm::Restart,
         };
+        // Of equal priorities borrowers go first, or a guarantee would be taken back from them afterwards. Then runs do, as
+        // services come first in the queue, and then the tasks of services that are not healthy.
+        let is_service = tenant.healthy_min.is_some();
+        let rank = i64::from(is_guaranteed) * 4
+            + i64::from(is_service) * 2
+            + i64::from(is_service && occupant.is_healthy);
         Some(VacancyPrice {
             harm,
-            // Of equal priorities borrowers go first, or a guarantee would be taken back from them afterwards. Then runs do,
-            // as services come first in the queue.
-            level: i64::from(tenant.priority) * 4
-                + i64::from(is_guaranteed) * 2
-                + i64::from(tenant.healthy_min.is_some()),
+            level: i64::from(tenant.priority) * 8 + rank,
             size: occupancy.size_of(&occupant.share),
             tasks: occupant.tasks.len(),
             age: -signed(occupant.placed_at),

@@ -356,12 +356,7 @@ impl TestCluster {
         let (state, task) = (&self.state, &self.state.tasks[id]);
         let Some(app) = state.app_of(id).map(|entry| &entry.app) else { return false };
         let is_drained = !state.locks.contains_key(&app.id) && task.must_migrate();
-        // A canary that nobody has promoted stops when its release is superseded, however few stable tasks serve.
-        let stable = state.app_of(id).and_then(|entry| entry.stable_definition());
-        let is_canary = task.watched_since.is_some()
-            && canary_count(&task.app) > 0
-            && stable.is_some_and(|stable| task.is_outdated(stable));
-        state.is_restarting(&app.id) && task.needs_replacement(app) && !is_canary || is_drained
+        state.is_restarting(&app.id) && task.needs_replacement(app) || is_drained
     }
 
     /// Checks that the loop starts no task of a new app before it is the app's turn.

@@ -588,6 +588,32 @@ fn a_superseded_canary_stops_whatever_its_age_and_the_kill_selection() {
 }
 
 #[test]
+fn a_superseded_canary_serves_until_the_missing_stable_task_does() {
+    let (mut cluster, id) = (TestCluster::new(3, 1), app_id("/web"));
+    let version = |command: &str| App { instances: 2, ..release(command, json!({"canary": 1})) };
+    cluster.deploy(vec![version("v1")]);
+    cluster.run(MINUTE);
+    let stable = cluster.ids(&id);
+    cluster.deploy(vec![version("v2")]);
+    cluster.run(MINUTE);
+
+    let lost = cluster.state.tasks[&stable[0]].clone();
+    let reports = vec![cluster.report_of(&lost, TaskState::Failed, false)];
+    cluster.apply(vec![Command::Report { agent: lost.agent.clone(), complete: false, reports }]);
+    cluster.change(vec![version("v3")], |deploy| deploy.force = true);
+    for _ in 0..100 {
+        cluster.run(500);
+        let serving = cluster.state.tasks_of(&id).filter(|task| task.is_serving());
+        let old = serving.filter(|task| task.app.cmd.as_deref() != Some("v3")).count();
+        assert!(old >= 2, "{:?}", commands(&cluster, &id));
+    }
+
+    let mut running = commands(&cluster, &id);
+    running.sort();
+    assert_eq!(running, ["v1", "v1", "v3"]);
+}
+
+#[test]
 fn canaries_are_promoted_by_themselves_when_their_time_has_come() {
     let (mut cluster, id) = settled(json!({}));
     cluster.deploy(vec![release("sleep 2", json!({"canary": 1, "canarySeconds": 600}))]);

@@ -1,5 +1,6 @@
 //! Tests of the decisions about single tasks, and of the choice of tasks to end.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::ids::{AgentId, TaskId};
@@ -224,9 +225,26 @@ fn victims_go_by_condition_and_kill_selection() {
         let victims = kill_selection::choose_victims(&state, app, &tasks, named, 6, |_| false);
         victims.iter().map(|victim| ids.iter().position(|id| id == victim).expect("one of them")).collect()
     };
-    assert_eq!(order(&young, &[]), [3, 2, 1, 5, 0, 4]);
-    assert_eq!(order(&app("/x", json!({"killSelection": "OLDEST_FIRST"})), &[]), [3, 2, 1, 0, 5, 4]);
-    assert_eq!(order(&young, &[ids[4].clone(), ids[0].clone()]), [0, 4, 3, 2, 1, 5]);
+    assert_eq!(order(&young, &[]), [3, 2, 1, 4, 5, 0]);
+    assert_eq!(order(&app("/x", json!({"killSelection": "OLDEST_FIRST"})), &[]), [3, 2, 1, 4, 0, 5]);
+    assert_eq!(order(&young, &[ids[4].clone(), ids[0].clone()]), [4, 0, 3, 2, 1, 5]);
+}
+
+#[test]
+fn tasks_that_do_not_serve_go_first_whatever_their_age_and_their_group() {
+    let grouped = json!({"constraints": [["rack", "GROUP_BY"]]});
+    for fields in [json!({}), json!({"killSelection": "OLDEST_FIRST"}), grouped] {
+        let mut state = cluster(&[("a", "rack=r1"), ("b", "rack=r2"), ("c", "rack=r2")]);
+        let web = add_app(&mut state, app("/x", fields.clone()));
+        let ids =
+            ["b", "a", "c", "b", "b"].map(|agent| add_task(&mut state, &web, &AgentId::new(agent), &[]));
+        update_task(&mut state, &ids[1], |task| task.image_check = state::ImageCheck::Lapsed);
+        Arc::make_mut(state.agents.get_mut(&AgentId::new("c")).unwrap()).names_withdrawn = true;
+
+        let tasks: Vec<_> = state.tasks_of(&web.id).collect();
+        let victims = kill_selection::choose_victims(&state, &web, &tasks, &[], 2, |_| false);
+        assert_eq!(BTreeSet::from_iter(&victims), BTreeSet::from([&ids[1], &ids[2]]), "{fields}");
+    }
 }
 
 #[test]

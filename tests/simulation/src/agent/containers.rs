@@ -21,6 +21,8 @@ use crate::queue::Millis;
 pub const ENDLESS: &str = "sleep";
 /// The command of init containers.
 pub const INIT: &str = "init";
+/// Of a thousand containers, so many fall sick at a time.
+const SICK_PER_1000: u32 = 120;
 
 /// The state of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +63,8 @@ pub struct SimContainer {
     memory_kills: u32,
     /// Number of restarts in place after which it crashes again.
     crashes_left: u32,
+    /// Time until which it fails its checks.
+    sick_until: Millis,
 }
 
 impl SimContainer {
@@ -86,6 +90,7 @@ impl SimContainer {
             ended_at: None,
             memory_kills: 0,
             crashes_left: 0,
+            sick_until: 0,
         }
     }
 
@@ -238,6 +243,15 @@ impl AgentMachine {
         crashed.iter().for_each(|task| self.exit_container(task, 1, bus));
     }
 
+    /// Lets some containers fail their checks for a while. Often that ends before they are replaced for it.
+    pub fn sicken_containers(&mut self, bus: &mut EventBus) {
+        for container in self.containers.values_mut() {
+            if bus.chance(SICK_PER_1000) {
+                container.sick_until = bus.now + bus.between(1_000, 8_000);
+            }
+        }
+    }
+
     /// Starts a container again that has exited.
     fn restart_container(&mut self, task: &TaskId, bus: &mut EventBus) -> Result<ObservedTask, RuntimeError> {
         let now = self.now(bus);
@@ -354,7 +368,8 @@ impl AgentMachine {
             let kills = container.memory_kills;
             self.update_core(bus, |core| core.memory_kills(task, kills, now));
         }
-        let result = match is_unhealthy {
+        let is_sick = self.containers.get(task).is_some_and(|container| container.sick_until > bus.now);
+        let result = match is_unhealthy || is_sick {
             true => ProbeResult::Failed("unhealthy".to_owned(), None),
             false => ProbeResult::Passed(None),
         };

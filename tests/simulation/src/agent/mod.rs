@@ -189,6 +189,7 @@ impl AgentMachine {
             architectures: vec!["amd64".to_owned()],
             outside: spec::wire::OutsideAccess {
                 ingress: Some(([0, 0, 0, 0], 80).into()),
+                is_name_unknown: true,
                 ..Default::default()
             },
             hostname: format!("host{number}"),

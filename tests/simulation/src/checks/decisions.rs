@@ -1,7 +1,8 @@
 //! Invariants of the leader's decisions, by the state that they were made on. I5: a rolling replacement
 //! and the drain of an agent leave enough healthy tasks. I17: nothing new is placed on an agent that has had no session
 //! with the leader in its term, on a silent one, or on one whose machine cannot take the task. I24: no agent with tasks is
-//! declared lost while no agent answers, and all agents have the whole time again when the first one is back.
+//! declared lost while no agent answers, and all agents have the whole time again when the first one is back. I78: no task that
+//! serves is stopped while one like it stays that doesn't.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -124,15 +125,17 @@ impl Checks {
     /// Checks the commands that a leader is about to propose.
     pub fn check_decision(&mut self, now: Millis, state: &State, commands: &[Command]) {
         self.check_evictions(now, state, commands);
+        self.check_choice(now, state, commands);
         let mut replaced: BTreeMap<&AppId, BTreeSet<&TaskId>> = BTreeMap::new();
         for command in commands {
-            let (tasks, is_delayed) = match command {
+            let (tasks, may_be_surplus) = match command {
                 Command::Decommission { tasks, reason } if is_replacement(*reason) => (tasks, false),
-                Command::DelayKill { tasks } => (tasks, true),
+                Command::Decommission { tasks, reason: KillReason::Surplus }
+                | Command::DelayKill { tasks } => (tasks, true),
                 _ => continue,
             };
             let is_counted =
-                |task: &&TaskId| !is_named(state, task) && (!is_delayed || is_replaced(state, task));
+                |task: &&TaskId| !is_named(state, task) && (!may_be_surplus || is_replaced(state, task));
             for task in tasks.iter().filter(is_counted) {
                 let Some(app) = task.app() else { continue };
                 replaced.entry(app).or_default().insert(task);
@@ -161,6 +164,56 @@ impl Checks {
             });
         }
     }
+
+    /// Checks which tasks the leader has chosen to stop (I78).
+    fn check_choice(&mut self, now: Millis, state: &State, commands: &[Command]) {
+        let (mut chosen, mut ending) = (Vec::new(), BTreeSet::new());
+        for command in commands {
+            let (tasks, is_choice) = match command {
+                Command::Decommission { tasks, reason } => {
+                    (tasks, *reason == KillReason::Surplus || is_replacement(*reason))
+                }
+                Command::DelayKill { tasks } => (tasks, true),
+                Command::KillTasks { tasks, .. } => (tasks, false),
+                _ => continue,
+            };
+            ending.extend(tasks);
+            chosen.extend(tasks.iter().filter(|task| is_choice && !is_named(state, task)));
+        }
+
+        for task in chosen.into_iter().filter_map(|id| state.tasks.get(id)) {
+            let Some(entry) = state.app_of(&task.id).filter(|_| serves(state, task)) else { continue };
+            // The number of an instance or its machine leaves no choice.
+            if task.app.indexed || task.app.per_agent || entry.app.per_agent {
+                continue;
+            }
+            let is_better = |other: &&Arc<Task>| {
+                !ending.contains(&other.id) && !serves(state, other) && could_stop_instead(other, task)
+            };
+            if let Some(other) = state.tasks_of(&entry.app.id).find(is_better) {
+                self.fail(
+                    now,
+                    "I78",
+                    format!("{} is stopped, and {} stays without serving", task.id, other.id),
+                );
+            }
+        }
+    }
+}
+
+fn serves(state: &State, task: &Task) -> bool {
+    task.is_serving() && !state.agents[&task.agent].names_withdrawn
+}
+
+/// Whether stopping `other` would do what stopping `task` does: both have one definition, and both stay or leave the same machine.
+/// A watched task may be a canary, for which only another canary can go.
+fn could_stop_instead(other: &Task, task: &Task) -> bool {
+    let is_wanted = other.goal == Goal::Running && other.is_active() && other.condition != Condition::Killing;
+    let leaves = |task: &Task| task.is_migrating.then(|| task.agent.clone());
+    is_wanted
+        && other.app.config_version() == task.app.config_version()
+        && leaves(other) == leaves(task)
+        && (task.watched_since.is_none() || other.watched_since.is_some())
 }
 
 fn is_replacement(reason: KillReason) -> bool {
@@ -174,19 +227,14 @@ fn is_named(state: &State, task: &TaskId) -> bool {
 }
 
 /// Whether the task has to be replaced, and a rolling replacement or, without a deployment, the drain of an
-/// agent does that. A canary that gives way to those of the next release is surplus: nobody has promoted it.
+/// agent does that.
 fn is_replaced(state: &State, task: &TaskId) -> bool {
     let (Some(entry), Some(task)) = (state.app_of(task), state.tasks.get(task)) else {
         return false;
     };
     let is_restarting = state.is_restarting(&entry.app.id);
     let is_drained = !state.locks.contains_key(&entry.app.id) && task.must_migrate();
-    let is_superseded_canary = task.watched_since.is_some()
-        && state::canary_count(&task.app) > 0
-        && task.is_outdated(&entry.app)
-        && entry.stable_definition().is_some_and(|stable| task.is_outdated(stable))
-        && state.deployment_of(&entry.app.id).is_some_and(|one| one.has_canaries(&entry.app.id));
-    is_restarting && task.needs_replacement(&entry.app) && !is_superseded_canary || is_drained
+    is_restarting && task.needs_replacement(&entry.app) || is_drained
 }
 
 fn is_up(task: &Task) -> bool {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use base::ids::{AgentId, AppId, DeploymentId};
 use base::time::Timestamp;
+use mutants::Mutant;
 use spec::app::App;
 use spec::wire::TaskState;
 use state::{
@@ -42,29 +43,46 @@ pub(in crate::control) fn end_watch(view: &AppView<'_>, actions: &mut AppActions
     }
 }
 
-/// Whether a task is a canary of a release that another one has replaced before its promotion. It stays watched, which marks it,
-/// and makes it the first healthy task that a rolling update replaces.
 fn is_superseded_canary(view: &AppView<'_>, task: &Task) -> bool {
-    let is_left = |entry: &Arc<AppEntry>| {
-        task.is_outdated(&entry.app)
-            && entry.stable_definition().is_some_and(|stable| task.is_outdated(stable))
-    };
-    task.watched_since.is_some()
-        && canary_count(&task.app) > 0
-        && view.entry.is_some_and(is_left)
-        && view.state.deployment_of(view.id).is_some()
+    view.entry.is_some_and(|entry| view.state.is_superseded_canary(entry, task))
 }
 
-/// Stops superseded canaries, and returns whether there were any. They stop even without a surplus: otherwise one would take
-/// the place of a missing stable task, and serve although nobody has promoted it.
+/// Stops the superseded canaries that `minimumHealthCapacity` can spare, and returns whether there were any. Nobody has promoted
+/// them, so they fill no instance: a missing stable task starts beside them, and they stop once it is healthy.
 fn end_superseded_canaries(view: &AppView<'_>, actions: &mut AppActions) -> bool {
-    let before = actions.decommission.len();
-    let superseded = view
+    let is_superseded =
+        |task: &&&Arc<Task>| task.goal != Goal::Decommissioned && is_superseded_canary(view, task);
+    let (healthy, unhealthy): (Vec<_>, Vec<_>) = view
         .unsettled
         .iter()
-        .filter(|task| task.goal != Goal::Decommissioned && is_superseded_canary(view, task));
-    actions.decommission.extend(superseded.map(|task| (task.id.clone(), KillReason::Surplus)));
+        .filter(is_superseded)
+        .partition(|task| task.goal == Goal::Running && task.is_healthy());
+    let spared = if healthy.is_empty() { 0 } else { healthy_beyond_minimum(view) };
+
+    let before = actions.decommission.len();
+    let ended = unhealthy.into_iter().chain(healthy.into_iter().take(spared));
+    actions.decommission.extend(ended.map(|task: &&Arc<Task>| (task.id.clone(), KillReason::Surplus)));
     actions.decommission.len() > before
+}
+
+/// Returns how many healthy tasks an app has beyond its `minimumHealthCapacity`. New tasks count once their watch is over.
+fn healthy_beyond_minimum(view: &AppView<'_>) -> usize {
+    let Some(entry) = view.entry else { return 0 };
+    if mutants::is_enabled(Mutant::StopNeededCanary) {
+        return usize::MAX;
+    }
+    let counts = |task: &&&Arc<Task>| {
+        let is_proven = task.watched_since.is_none() || task.is_outdated(&entry.app);
+        task.goal == Goal::Running && task.is_healthy() && is_proven
+    };
+    let healthy = view.settled.count + view.unsettled.iter().filter(counts).count();
+    let minimum = view.state.healthy_tasks_left_by_rollout(&view.state.effective_definition(entry));
+    healthy.saturating_sub(minimum as usize)
+}
+
+/// Whether a task counts among the instances of an app whose release is under way.
+fn counts_as_instance(view: &AppView<'_>, task: &Task) -> bool {
+    migrate::stays_on_agent(task) && !is_superseded_canary(view, task)
 }
 
 /// Whether launches are delayed because tasks had failed before this deployment. `apply` ends the delay only if the definition
@@ -306,14 +324,14 @@ fn free_resources(
     agents: Option<&BTreeSet<AgentId>>,
     actions: &mut AppActions,
 ) {
-    let staying = view.unsettled.iter().filter(|task| migrate::stays_on_agent(task)).count();
+    let staying = view.unsettled.iter().filter(|task| counts_as_instance(view, task)).count();
     let surplus = (view.settled.count + staying).saturating_sub(most as usize);
     if surplus == 0 {
         return;
     }
     let has_canaries = view.state.deployment_of(view.id).is_some_and(|one| one.has_canaries(view.id));
     let mut tasks = view.all_tasks();
-    tasks.retain(|task| migrate::stays_on_agent(task));
+    tasks.retain(|task| counts_as_instance(view, task));
     tasks.sort_by_cached_key(|task| {
         let is_outdated = task.is_outdated(app);
         let identity = task.identity.as_ref().filter(|_| !is_outdated);
@@ -334,13 +352,13 @@ fn end_surplus_old(view: &AppView<'_>, app: &App, most: u32, actions: &mut AppAc
     let stable = view.entry.and_then(|entry| entry.stable_definition());
     let Some(stable) = stable else { return };
     let is_current = stable.config_version() == app.config_version();
-    let is_old = |task: &Task| task.is_outdated(app) != is_current && migrate::stays_on_agent(task);
+    let is_old = |task: &Task| task.is_outdated(app) != is_current && counts_as_instance(view, task);
     let settled = if is_current { view.settled_current() } else { view.settled.outdated };
     let count = settled + view.unsettled.iter().filter(|task| is_old(task)).count();
     let surplus = count.saturating_sub(most as usize);
     // Tasks without clients go first, then those of a release that was never completed.
-    let unhealthy = view.unsettled.iter().filter(|task| is_old(task) && !task.is_healthy());
-    let mut first: Vec<_> = unhealthy.map(|task| task.id.clone()).collect();
+    let idle = view.unsettled.iter().filter(|task| is_old(task) && !task.is_serving());
+    let mut first: Vec<_> = idle.map(|task| task.id.clone()).collect();
     if surplus > first.len() {
         let unproven = view.all_tasks().into_iter().filter(|task| is_old(task) && task.is_outdated(stable));
         first.extend(unproven.map(|task| task.id.clone()));

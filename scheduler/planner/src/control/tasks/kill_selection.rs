@@ -1,10 +1,13 @@
 //! Selects the tasks to end when an app has too many (marathon.md section 5.2).
+//!
+//! Tasks that don't serve go before those that do. Marathon's order and the constraints only decide within each of the two sets.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use base::ids::TaskId;
+use mutants::Mutant;
 use spec::app::{App, KillSelection, Operator};
 use state::feasibility::field_value;
 use state::{Condition, Goal, KillReason, State, Task};
@@ -16,6 +19,11 @@ use crate::control::apps::app_view::AppView;
 pub(in crate::control) fn remains(task: &Task) -> bool {
     let is_gone = matches!(task.condition, Condition::Killing | Condition::UnreachableInactive);
     task.goal == Goal::Running && !is_gone
+}
+
+/// Whether clients are sent to a task: it is healthy and ready, and its machine has not been silent for so long that it left DNS.
+pub(in crate::control) fn serves(state: &State, task: &Task) -> bool {
+    task.is_serving() && state.agents.get(&task.agent).is_some_and(|agent| !agent.names_withdrawn)
 }
 
 /// Ends `count` of the tasks for which `may_end` is true.
@@ -35,9 +43,9 @@ pub(in crate::control) fn end_surplus(
     actions.decommission.extend(chosen.into_iter().map(|task| (task, KillReason::Surplus)));
 }
 
-/// Chooses `count` of `tasks`: first the `named` ones, then tasks that are being killed to be restarted, then others. These are
-/// chosen so that the groups of GROUP_BY constraints stay even, then by condition, and then by `killSelection`. Tasks that may
-/// have ended with their machines (`is_silent`) come before those that surely run.
+/// Chooses `count` of `tasks`: first the `named` ones, then tasks that are being killed to be restarted, then those that don't serve,
+/// and then the rest. The last two are chosen so that the groups of GROUP_BY constraints stay even, then by condition, and then by
+/// `killSelection`. Tasks that may have ended with their machines (`is_silent`) come before those that surely run.
 ///
 /// Of an indexed app the tasks with the highest indexes are chosen, so that the others are numbered from 0. If the app is not
 /// indexed any more, the indexes of its old tasks do not count: a task that serves could end instead of one that does not.
@@ -56,19 +64,24 @@ pub fn choose_victims(
     }
     let named: HashSet<&TaskId> = named.iter().filter(|task| task.app() == Some(&app.id)).collect();
     let is_first = |task: &Task| named.contains(&task.id) || task.goal == Goal::Restarting;
+    let is_spared = |task: &Task| serves(state, task) || mutants::is_enabled(Mutant::StopServingFirst);
     let mut sorted = tasks.to_vec();
     sorted.sort_by_cached_key(|task| {
         (
             !named.contains(&task.id),
             !is_first(task),
+            is_spared(task),
             state.is_primary(task) == Some(true),
             kill_order(app, task, is_silent(task)),
         )
     });
-    let first_count = sorted.iter().take_while(|task| is_first(task)).count();
-    let others = sorted.split_off(first_count);
-    let others = take_evenly(state, app, &others, count.saturating_sub(first_count));
-    sorted.into_iter().chain(others).take(count).map(|task| task.id.clone()).collect()
+
+    let (first, others) = sorted.split_at(sorted.iter().take_while(|task| is_first(task)).count());
+    let (idle, serving) = others.split_at(others.iter().take_while(|task| !is_spared(task)).count());
+    let mut chosen: Vec<&Arc<Task>> = first.iter().copied().take(count).collect();
+    chosen.extend(take_evenly(state, app, idle, count - chosen.len()));
+    chosen.extend(take_evenly(state, app, serving, count - chosen.len()));
+    chosen.into_iter().map(|task| task.id.clone()).collect()
 }
 
 /// Returns the sort key of a task: by whether its agent answers, then by condition, then by `killSelection`. After an election
@@ -91,8 +104,8 @@ fn kill_order(app: &App, task: &Task, is_silent: bool) -> (bool, u8, u64, Revers
 }
 
 /// Returns the sort key of a task that a new one replaces. Tasks that do not count for `minimumHealthCapacity` end first: unhealthy
-/// ones, then new ones that are watched, also if they have to move. Then come those whose agents do not answer, which may still
-/// serve, and those that are not available. The primary is last. The `killSelection` is that of `app`.
+/// ones, then new ones that are watched, also if they have to move. Then come those that are not ready, those whose agents do not
+/// answer, which may still serve, and those that are not available. The primary is last. The `killSelection` is that of `app`.
 pub(in crate::control) fn replacement_order(view: &AppView<'_>, app: &App, task: &Task) -> impl Ord + use<> {
     let is_old = view.app.is_none_or(|current| task.is_outdated(current));
     let is_silent = view.is_silent(task);
@@ -100,6 +113,7 @@ pub(in crate::control) fn replacement_order(view: &AppView<'_>, app: &App, task:
     let is_primary = view.state.is_primary(task) == Some(true);
     (
         counts,
+        serves(view.state, task),
         task.is_healthy() && !is_silent,
         is_primary,
         task.is_available(),

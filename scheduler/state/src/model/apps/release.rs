@@ -304,6 +304,7 @@ impl State {
         } else {
             wanted.saturating_sub(summary.total)
         };
+        let count = if count == 0 { self.placements_beside_superseded(entry, &effective) } else { count };
         if count > 0 || matches!(self.phase(&app.id), AppPhase::Paused(_)) {
             return AllowedPlacements { definition, count };
         }
@@ -315,6 +316,37 @@ impl State {
         let room = max_capacity(&effective).max(max_capacity(app)).saturating_sub(summary.total);
         let staying = summary.outdated - summary.migrating_outdated;
         AllowedPlacements { definition, count: wanted.saturating_sub(staying).min(room) }
+    }
+
+    /// Whether a task is a canary of a release that another one has replaced before its promotion. It stays watched, which marks it,
+    /// and makes it the first healthy task that a rolling update replaces.
+    pub fn is_superseded_canary(&self, entry: &AppEntry, task: &Task) -> bool {
+        task.watched_since.is_some()
+            && canary_count(&task.app) > 0
+            && task.is_outdated(&entry.app)
+            && entry.stable_definition().is_some_and(|stable| task.is_outdated(stable))
+            && self.deployment_of(&entry.app.id).is_some()
+    }
+
+    /// Returns how many tasks of the `stable` definition may be started for instances that only a superseded canary fills. Such a
+    /// canary serves until they do.
+    fn placements_beside_superseded(&self, entry: &AppEntry, stable: &App) -> u32 {
+        let summary = entry.task_summary;
+        if summary.outdated == 0 || !self.feature_level().since_0_7() {
+            return 0;
+        }
+        let is_stand_in = |task: &&Arc<Task>| task.fills_instance() && self.is_superseded_canary(entry, task);
+        let stand_ins = self.unsettled_tasks(&entry.app.id).into_iter().filter(is_stand_in).count() as u32;
+        if stand_ins == 0 {
+            return 0;
+        }
+
+        let has_canaries =
+            self.deployment_of(&entry.app.id).is_some_and(|one| one.has_canaries(&entry.app.id));
+        let filled = if has_canaries { summary.outdated } else { summary.total };
+        let missing = stable.instances.saturating_sub(filled.saturating_sub(stand_ins));
+        let room = max_capacity(stable).max(max_capacity(&entry.app)).saturating_sub(summary.total);
+        missing.min(room)
     }
 
     /// Returns how many new tasks may be started beside the old ones that a release keeps: one, if these are as many as
