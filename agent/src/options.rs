@@ -36,8 +36,10 @@ pub struct AgentOptions {
     pub ip: IpAddr,
     /// The addresses at which visitors reach the machine; by default its public ones.
     pub public_ips: Vec<IpAddr>,
-    /// `HOST` of its tasks; by default the address.
+    /// The name of the machine; by default the address.
     pub hostname: Option<String>,
+    /// Whether `HOST` of its tasks is the address instead of the name.
+    pub advertises_ip: bool,
     /// Host ports that placement may use, as inclusive ranges; by default a range that no other agent on the machine
     /// uses.
     pub ports: Option<Vec<(u16, u16)>>,
@@ -110,6 +112,7 @@ impl AgentOptions {
             ip,
             public_ips: Vec::new(),
             hostname: None,
+            advertises_ip: false,
             ports: None,
             fixed_ports: Vec::new(),
             publish_ips: Vec::new(),

@@ -155,6 +155,10 @@ fn run_server(verb: ServerVerb, matches: &ArgMatches) -> anyhow::Result<ExitCode
             }),
             None => Ok(ExitCode::SUCCESS),
         },
+        ServerVerb::BindHelper { socket_name } => {
+            agent::runtimes::docker::run_bind_helper(&socket_name)?;
+            Ok(ExitCode::SUCCESS)
+        }
         ServerVerb::ServeIngress { options } => {
             daemon::start_log(daemon::DEFAULT_LOG_FILTER);
             agent::ingress_supervisor::run_process(&options)?;
@@ -164,7 +168,7 @@ fn run_server(verb: ServerVerb, matches: &ArgMatches) -> anyhow::Result<ExitCode
             agent::network::run_tunnel(&interface, &control_socket)?;
             Ok(ExitCode::SUCCESS)
         }
-        ServerVerb::Dev(dev) => daemon::block_on(daemon::DEFAULT_LOG_FILTER, daemon::dev::run(dev)),
+        ServerVerb::Dev(dev) => daemon::block_on(daemon::dev::LOG_FILTER, daemon::dev::run(dev)),
         ServerVerb::Master(master) => {
             daemon::block_on(daemon::DEFAULT_LOG_FILTER, daemon::master::run(master))
         }

@@ -10,6 +10,11 @@ cat >/etc/keepalived/connected.sh <<END
 curl -s --parallel --parallel-immediate -m 0.5 $(for peer in $others; do printf 'http://%s/.well-known/gantry-ready ' "$peer"; done) 2>/dev/null |
     grep -q . || arping -qD -c 1 -I $INTERFACE ${ADDRESS%/*}
 END
+ready="/usr/bin/curl -fsS -m 1 -o /dev/null http://127.0.0.1/.well-known/gantry-ready"
+# The app's health check. keepalived may stay in its fault state although both scripts pass, and would then never take the address.
+cat >/etc/keepalived/check.sh <<END
+[ -e /run/can-hold ] || ! $ready || ! sh /etc/keepalived/connected.sh
+END
 cat >/etc/keepalived/keepalived.conf <<END
 global_defs {
     vrrp_version 3
@@ -17,8 +22,9 @@ global_defs {
     script_user root
 }
 vrrp_script ready {
-    script "/usr/bin/curl -fsS -m 1 -o /dev/null http://127.0.0.1/.well-known/gantry-ready"
+    script "$ready"
     interval 1
+    timeout 3
     fall 2
 }
 vrrp_script connected {
@@ -39,11 +45,14 @@ $(for peer in $others; do echo "        $peer"; done)
     virtual_ipaddress {
         $ADDRESS dev $INTERFACE
     }
+    notify_backup "/usr/bin/touch /run/can-hold"
+    notify_master "/usr/bin/touch /run/can-hold"
+    notify_fault "/bin/rm -f /run/can-hold"
     track_script {
         ready
         connected
     }
 }
 END
-rm -f /run/keepalived.pid /run/vrrp.pid
+rm -f /run/keepalived.pid /run/vrrp.pid /run/can-hold
 exec keepalived --dont-fork --log-console --vrrp

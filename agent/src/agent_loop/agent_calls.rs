@@ -108,13 +108,19 @@ impl AgentLoop {
             effects = self.core.control(task, control, now);
             prepared.runtime = self.registry.get(RuntimeKind::Docker).filter(|_| effects.is_some());
         }
+        if matches!(call, AgentCall::TryLogin(..)) {
+            prepared.runtime = self.registry.get(RuntimeKind::Docker);
+        }
         let _caller_gone = context.send((prepared, call));
         effects.unwrap_or_default()
     }
 
     fn call_context(&self, call: &AgentCall) -> CallContext {
         let pull = match call {
-            AgentCall::Image(call) => self.pre_pull_launch(call.app.clone(), None),
+            AgentCall::Image(call) => {
+                let rights = spec::wire::TaskRights { logins: call.logins.clone(), ..Default::default() };
+                self.pre_pull_launch(call.app.clone(), Some(Box::new(rights)))
+            }
             _ => Err(crate::task::RuntimeError::NotFound),
         };
         let runtime = match call {
@@ -192,6 +198,11 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
         AgentCall::Image(call) => {
             let described = async { context.pull?.describe(&call).await }.await;
             described.map_err(|error| TransferError::Refused(error.to_string()))
+        }
+        AgentCall::TryLogin(registry, login) => {
+            let docker =
+                context.runtime.ok_or_else(|| TransferError::Unavailable("Docker is away".to_owned()))?;
+            Ok(TransferBody::json(&docker.try_login(&registry, *login).await))
         }
         AgentCall::Peer(_) => Err(TransferError::Refused("transfers cannot be nested".to_owned())),
         AgentCall::Backup(call) => {

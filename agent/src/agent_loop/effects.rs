@@ -377,6 +377,7 @@ impl AgentLoop {
             request.rights.as_ref().is_some_and(|rights| !rights.policy.allows_all_host_paths());
         let no_new_privs =
             request.rights.as_ref().is_some_and(|rights| rights.policy.allow_root == Some(false));
+        let login = rights::cluster_login(&request);
         // Simulated tasks have no files and no user, and never read their environment.
         let real = request.runtime != RuntimeKind::Hollow;
         let secrets = rights::apply(&mut request, real && rustix::process::geteuid().is_root(), &self.disk)?;
@@ -405,6 +406,9 @@ impl AgentLoop {
             env.entry("PATH".to_owned()).or_insert_with(|| PATH.to_owned());
             // Many programs fail without `HOME`. The files that they keep there are deleted with the sandbox.
             env.entry("HOME".to_owned()).or_insert_with(|| sandbox.display().to_string());
+            if let Some(servers) = self.resolver.servers_for_commands() {
+                env.entry("GANTRY_DNS".to_owned()).or_insert(servers);
+            }
         }
         env.extend(secrets.env.clone());
         if real {
@@ -424,6 +428,7 @@ impl AgentLoop {
             has_data,
             shared_volumes,
             image,
+            login,
             resolvers,
             devices,
             has_raw_sockets,
@@ -468,7 +473,7 @@ impl AgentLoop {
             task: &request.task,
             app: &request.app,
             host_ports: &request.host_ports,
-            hostname: &self.leader.info().hostname,
+            hostname: &self.leader.info().task_host(),
             sandbox: &inside,
             agent: agent.as_str(),
             framework: &self.leader.identity().cluster_id.map(framework_id).unwrap_or_default(),
@@ -590,6 +595,7 @@ impl AgentLoop {
                 Vec::new()
             }
             AgentEvent::DiskLimitExceeded(task, reason) => self.core.disk_limit_exceeded(&task, &reason, now),
+            AgentEvent::Paused(tasks) => self.on_paused(tasks, now),
             AgentEvent::ImageChecked(task, health) => self.core.image_checked(&task, health, now),
             AgentEvent::MemoryKills(counts) => {
                 let kills = |(task, count)| self.core.memory_kills(&task, count, now);

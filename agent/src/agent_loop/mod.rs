@@ -14,6 +14,7 @@ mod logs;
 pub(crate) mod master_connection;
 mod memory_watch;
 mod operations;
+mod paused_containers;
 mod pre_pulls;
 mod remove_tasks;
 mod runtime_registry;
@@ -24,7 +25,7 @@ mod task_writes;
 mod timer;
 mod volume_users;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -67,7 +68,7 @@ use crate::monitoring::usage::{MachineMeter, SentUsage, of_whole_tasks};
 use crate::monitoring::usage_history::UsageHistory;
 use crate::network::{self, NetworkHandle};
 use crate::options::{AgentOptions, DEFAULT_PORTS, IngressChoice, ResolverChoice, RuntimeChoice};
-use crate::resolver::{self, TaskResolver};
+use crate::resolver::{self, PortAccess, TaskResolver};
 use crate::runtimes::process::proc;
 use crate::sandbox::log::{SeenLogs, rotate, rotate_large};
 use crate::standby::StandbyProcess;
@@ -272,6 +273,8 @@ struct AgentLoop {
     conditions: ConditionMonitor,
     /// Whether the machine has NVIDIA GPUs, which tasks must not see unless they have them.
     has_nvidia_gpus: bool,
+    /// The tasks whose containers were paused at the last look.
+    paused: BTreeSet<TaskId>,
     /// Whether a check of the machine is running.
     is_checking: bool,
     /// Number of task launches, exits and removals so far. Simulated tasks are only measured when this number has changed.
@@ -318,8 +321,14 @@ impl AgentLoop {
         let standby =
             (options.standby_process && !hollow).then(|| StandbyProcess::open(disk.root(), &options));
         let (last, bridge) = (identity.resolver, registry.bridge);
+        // Where Docker's bridge is on this machine, so is the "host" of its containers.
+        let access = match bridge {
+            Some(_) => PortAccess::ThroughDocker(options.docker_socket.clone()),
+            None => PortAccess::Own,
+        };
         let mut resolver =
-            resolver::start(choice, &options.forwarding, last, bridge, standby, end.clone()).await;
+            resolver::start_with(access, choice, &options.forwarding, last, bridge, standby, end.clone())
+                .await;
         resolver.addresses.search = options.search_domains.clone();
         let network = (!hollow)
             .then(|| NetworkHandle::start(&options, registry.get(RuntimeKind::Docker), bridge))
@@ -384,6 +393,7 @@ impl AgentLoop {
             archiver: None,
             conditions: ConditionMonitor::default(),
             has_nvidia_gpus,
+            paused: BTreeSet::new(),
             is_checking: false,
             task_changes: 0,
             events_since_report: 0,
@@ -625,6 +635,7 @@ impl AgentLoop {
         self.review_task_files();
         self.delete_unused_image();
         self.check_machine();
+        self.look_for_paused_containers();
         self.save_contact();
     }
 

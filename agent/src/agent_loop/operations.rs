@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use base::ids::{GroupId, TaskId};
+use base::ids::TaskId;
 use futures_util::FutureExt;
 use spec::task::image::ImageHealth;
 use spec::task::runtime::RuntimeKind;
@@ -85,6 +85,8 @@ pub(super) enum AgentEvent {
     RemoveFailed(TaskId),
     Probed(TaskId, CheckKey, ProbeResult),
     ImageChecked(TaskId, ImageHealth),
+    /// All tasks whose containers are paused.
+    Paused(std::collections::BTreeSet<TaskId>),
     /// The sandbox of the task breaks the `disk` of its app, for this reason.
     DiskLimitExceeded(TaskId, String),
     /// What takes the most of the agent's disk, which is nearly full.
@@ -750,7 +752,7 @@ async fn make_sandbox(
                 "the runtime {last} has had its persistent volumes, and commands and containers may not share any. Deploy the \
                  earlier kind again, or go on without the data (clusterctl kill --wipe {task}); or an administrator allows it with \
                  `clusterctl policies set {} --root yes` until the task runs",
-                GroupId::of_app(&app.id)
+                spec::policy::group_to_grant(&app.id)
             )));
         }
         if kind == RuntimeKind::Process && rustix::process::geteuid().is_root() {

@@ -98,7 +98,9 @@ impl PrePullLaunch {
     /// Answers the call for whose definition this launch was made.
     pub(super) async fn describe(&self, call: &ImageCall) -> Result<TransferBody, RuntimeError> {
         match call.app.image().filter(|_| call.fetches) {
-            Some(name) if call.app.pushed_image().is_none() => self.runtime.pull_image(name).await?,
+            Some(_) if call.app.pushed_image().is_none() => {
+                self.runtime.pull_for_lookup(&self.launch).await?
+            }
             Some(_) => self.pull().await?,
             None => {}
         }

@@ -16,6 +16,9 @@ use crate::runtimes::hollow::HollowRuntime;
 use crate::runtimes::process::ProcessRuntime;
 use crate::task::Runtime;
 
+/// The directories of the machine that a snap has too.
+const SEEN_BY_SNAPS: [&str; 5] = ["/home", "/root", "/media", "/mnt", "/var/snap"];
+
 /// The available and the missing runtimes of one agent.
 #[derive(Clone, Debug, Default)]
 pub struct RuntimeRegistry {
@@ -148,6 +151,10 @@ pub(super) async fn connect_docker(
         .with_shim(options.shim.clone())
         .with_image_record(&options.data_dir.join("images.json"));
     docker.list().await.map_err(|error| error.to_string())?;
+    if docker.is_snap() && !SEEN_BY_SNAPS.iter().any(|dir| options.data_dir.starts_with(dir)) {
+        warn!(dir = %options.data_dir.display(), "Docker's snap cannot mount this directory, so containers get none of their \
+            files and volumes: choose a --data-dir in your home directory, or use the package docker.io");
+    }
     let bridge = docker.bridge_gateway().await;
     // The Engine may run in another network namespace, or in a virtual machine. A bridge that was deleted comes back.
     let may_appear = docker.has_transient_bridge() || docker.has_local_bridge().await;

@@ -356,6 +356,11 @@ impl Core {
         self.handle(id, now, |task, cx| task.image_checked(health, cx))
     }
 
+    /// Handles a container that Docker has paused, or lets run again.
+    pub(crate) fn set_paused(&mut self, id: &TaskId, is_paused: bool, now: Timestamp) -> Vec<Effect> {
+        self.handle(id, now, |task, cx| task.set_paused(is_paused, cx))
+    }
+
     /// Handles a sandbox that breaks the `disk` of its app, for this reason: the task is killed.
     pub fn disk_limit_exceeded(&mut self, id: &TaskId, reason: &str, now: Timestamp) -> Vec<Effect> {
         self.handle(id, now, |task, cx| task.disk_limit_exceeded(reason, cx))

@@ -13,6 +13,10 @@ use crate::options::{AgentOptions, IngressChoice, RuntimeChoice};
 const INNER_INTERFACES: [&str; 7] = ["docker", "br-", "gantry", "virbr", "cni", "podman", "veth"];
 
 pub(crate) fn access(options: &AgentOptions) -> OutsideAccess {
+    OutsideAccess { is_name_unknown: options.advertises_ip, ..addresses(options) }
+}
+
+fn addresses(options: &AgentOptions) -> OutsideAccess {
     let ingress = match &options.ingress {
         IngressChoice::Process(ingress) | IngressChoice::Embedded(ingress) => ingress.http.or(ingress.https),
         IngressChoice::Off | IngressChoice::OnDemand(_) => None,
@@ -47,7 +51,7 @@ fn classify(
     public_ips.truncate(AGENT_ADDRESSES_MAX);
     found.retain(|ip| *ip != own && !public_ips.contains(ip));
     found.truncate(AGENT_ADDRESSES_MAX - public_ips.len());
-    OutsideAccess { public_ips, other_ips: found, ingress, has_firewall: false }
+    OutsideAccess { public_ips, other_ips: found, ingress, ..OutsideAccess::default() }
 }
 
 #[cfg(test)]

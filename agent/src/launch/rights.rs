@@ -13,6 +13,7 @@ use std::sync::Arc;
 use base::ids::GroupId;
 use spec::app::{App, EnvValue, Volume, VolumeMode, uri_without_values};
 use spec::policy::{ALL, Policy, fetches_files};
+use spec::task::registry::{registry_of, registry_of_secret};
 use spec::task::runtime::RuntimeKind;
 use spec::wire::TaskSecret;
 
@@ -21,7 +22,7 @@ use crate::host::user::NUMBERS;
 use crate::host::user::{Accounts, NAMESPACE_OWNERS, UnixUser};
 use crate::sandbox::{ConfinedDir, Sandboxes};
 use crate::storage::data_dir::DataDir;
-use crate::task::{LaunchSpec, RuntimeError, split_host_path};
+use crate::task::{ClusterLogin, LaunchSpec, RuntimeError, split_host_path};
 
 /// Directory of a sandbox with the secrets that the task gets as files.
 const SECRETS: &str = ".secrets";
@@ -102,6 +103,18 @@ pub(crate) fn apply(
     Ok(secrets)
 }
 
+/// Returns the cluster's login for the image of a launch. Call it before [`apply`], which takes the rights.
+pub(crate) fn cluster_login(request: &LaunchRequest) -> Option<Box<ClusterLogin>> {
+    let (logins, image) = (&request.rights.as_ref()?.logins, request.app.image()?);
+    let is_for_image = |login: &&TaskSecret| {
+        registry_of_secret(&login.name)
+            .is_some_and(|registry| registry.eq_ignore_ascii_case(registry_of(image)))
+    };
+    let TaskSecret { name, value } = logins.iter().find(is_for_image)?;
+    let group = name.rsplit_once('/').map(|(path, _)| format!("/{path}"));
+    Some(Box::new(ClusterLogin { login: serde_json::from_slice(value.as_ref()?).ok()?, group }))
+}
+
 /// Hides the secrets in the address that a message may name: everybody who sees the app reads why it does not start.
 fn visible_message(message: &str, app: &App) -> String {
     let named = app.fetch.iter().map(|artifact| &*artifact.uri).filter(|uri| message.contains(*uri));
@@ -156,7 +169,7 @@ fn check_parts_of_volumes(policy: &Policy, app: &App) -> Result<(), RuntimeError
             return Err(RuntimeError::Unsupported(format!(
                 "volume `{host_path}`: a container mounts a persistent volume as a whole. Give the hostPath `{name}`, or one \
                  persistent volume for each directory; or an administrator allows it with `clusterctl policies set {} --host-path '*'`",
-                GroupId::of_app(&app.id)
+                spec::policy::group_to_grant(&app.id)
             )));
         }
     }
@@ -180,7 +193,7 @@ fn check_ephemeral_volumes(request: &LaunchRequest) -> Result<(), RuntimeError> 
             "commands and containers may not share the volume `{}`. Give all of them an image, or none; or an administrator allows it \
              with `clusterctl policies set {} --root yes`",
             mount.name,
-            GroupId::of_app(&request.app.id)
+            spec::policy::group_to_grant(&request.app.id)
         ))),
     }
 }
@@ -247,7 +260,7 @@ fn check_unprivileged(
         } else {
             return Ok(());
         };
-    let group = GroupId::of_app(&app.id);
+    let group = spec::policy::group_to_grant(&app.id);
     Err(RuntimeError::Unsupported(format!(
         "the user `{name}` {reason}. Name another one, or none; or an administrator allows it with `clusterctl policies \
          set {group} --root yes`"

@@ -3,7 +3,8 @@
 //!
 //! `resolv.conf` cannot name a port, so the resolver needs port 53: on a free loopback address for tasks in
 //! the host's network, and on the host's address on Docker's bridge for containers behind it. If the port is
-//! not available, tasks use the machine's resolvers, and a log message says what to do.
+//! not available, tasks use the machine's resolvers, and a log message says what to do. An agent that is not root has Docker open
+//! it (`port_opener`).
 //!
 //! While the agent does not run, a process of its own answers ([`standby`](crate::standby)). Tasks also get the
 //! addresses of masters that answer DNS on port 53.
@@ -13,16 +14,15 @@
 //! answer its containers, too.
 
 mod bridge_probe;
+mod port_opener;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dns::resolver::{ClusterNames, Listener, ServedCluster, cluster_at};
+use dns::resolver::{ClusterNames, Listener, ServedCluster};
 use dns::{DnsMetrics, ForwardSettings, LastAnswers, Upstream};
-use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use rustix::process::{Pid, geteuid, getpid};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::{Mutex, watch};
@@ -34,11 +34,12 @@ use tracing::{info, warn};
 use crate::core::AgentIdentity;
 use crate::options::ResolverChoice;
 use crate::resolver::bridge_probe::BridgeProbe;
-use crate::standby::{StandbyProcess, shared_sockets};
+use crate::standby::StandbyProcess;
 use crate::task::{Resolvers, Runtime};
 
-/// The only port that `resolv.conf` supports.
-const PORT: u16 = 53;
+pub(crate) use self::port_opener::PortAccess;
+use self::port_opener::{PORT, PortOpener, ResolverSockets};
+
 /// Last bytes of the loopback addresses that are tried. Several agents can share a machine, and each needs
 /// its own. The range avoids systemd's resolver (127.0.0.53 and .54) and 127.0.1.1, which Debian assigns to
 /// the machine's name.
@@ -77,12 +78,10 @@ pub struct TaskResolver {
     standby_error: Option<String>,
     /// Whether tasks use the machine's resolvers, by choice or because port 53 is not available.
     is_off: bool,
+    access: PortAccess,
     shutdown: CancellationToken,
     serving: Vec<AbortOnDropHandle<()>>,
 }
-
-/// The sockets at which tasks ask: UDP and TCP.
-type ResolverSockets = (UdpSocket, TcpListener);
 
 /// Starts listening for tasks in the host's network. `last` is the address of the previous run, which running
 /// tasks still use. Queries are answered, and containers are served, once [`TaskResolver::set_cluster`] has
@@ -95,6 +94,20 @@ pub async fn start(
     standby: Option<StandbyProcess>,
     shutdown: CancellationToken,
 ) -> TaskResolver {
+    start_with(PortAccess::Own, choice, forwarding, last, bridge, standby, shutdown).await
+}
+
+/// Like [`start`], with this way to port 53.
+pub(crate) async fn start_with(
+    access: PortAccess,
+    choice: ResolverChoice,
+    forwarding: &ForwardSettings,
+    last: Option<IpAddr>,
+    bridge: Option<IpAddr>,
+    standby: Option<StandbyProcess>,
+    shutdown: CancellationToken,
+) -> TaskResolver {
+    let mut opener = PortOpener::new(access.clone());
     // The standby process of the last run still has its ports.
     let holder = standby.as_ref().and_then(StandbyProcess::predecessor);
     let listening = match choice {
@@ -102,12 +115,12 @@ pub async fn start(
         ResolverChoice::On(ip) => {
             // Agents in one process are of one cluster, and share the address.
             let _one_after_the_other = OPENING.lock().await;
-            match bind_or_join(ip, holder.or_else(|| Some(getpid()))).await {
+            match opener.bind_or_join(ip, holder.or_else(|| Some(getpid()))).await {
                 Ok(sockets) => Ok(Some((ip, sockets))),
                 Err(error) => Err(Some(complain(ip, &error))),
             }
         }
-        ResolverChoice::Auto => listen_on_any_loopback(last, holder).await,
+        ResolverChoice::Auto => listen_on_any_loopback(&mut opener, last, holder).await,
     };
     let own_addresses = watch::Sender::new(Vec::new());
     let masters = watch::Sender::<Vec<SocketAddr>>::default();
@@ -132,6 +145,7 @@ pub async fn start(
         standby,
         standby_error: None,
         is_off: listening.is_err(),
+        access,
         shutdown,
         serving: writing.into_iter().map(AbortOnDropHandle::new).collect(),
     };
@@ -214,6 +228,15 @@ impl TaskResolver {
             .or_else(|| lacks_mount.then(|| COMMANDS_NEED_ROOT.to_owned()))
     }
 
+    /// Returns the name servers of the masters, separated by commas, if the `resolv.conf` of commands doesn't lead to the cluster.
+    pub(crate) fn servers_for_commands(&self) -> Option<String> {
+        if geteuid().is_root() && self.addresses.host.is_some() {
+            return None;
+        }
+        let servers: Vec<String> = self.masters.borrow().iter().map(SocketAddr::to_string).collect();
+        (!servers.is_empty()).then(|| servers.join(","))
+    }
+
     /// Sets what the agent knows of its cluster, if it has been in one.
     pub async fn learn(&mut self, identity: &AgentIdentity) {
         if let (Some((masters, domain)), Some(id)) = (&identity.dns, identity.cluster_id) {
@@ -276,7 +299,7 @@ impl TaskResolver {
         if self.is_off || self.addresses.bridge.is_some() {
             return;
         }
-        match bind_shared(ip, &cluster).await {
+        match PortOpener::new(self.access.clone()).bind_shared(ip, &cluster).await {
             Ok((udp, tcp)) => {
                 self.addresses.bridge = Some(ip);
                 self.serve(ip, udp, tcp);
@@ -305,9 +328,10 @@ impl TaskResolver {
         }
         match self.bridge_attempt.take() {
             None => {
+                let mut opener = PortOpener::new(self.access.clone());
                 let attempt = async move {
                     sleep(BRIDGE_PAUSE).await;
-                    bind_shared(ip, &cluster).await
+                    opener.bind_shared(ip, &cluster).await
                 };
                 self.bridge_attempt = Some(AbortOnDropHandle::new(system::tasks::spawn(attempt)));
             }
@@ -344,12 +368,13 @@ async fn serve(
 /// Listens on the first free loopback address; `None` if all are taken. Without permission for port 53 it fails
 /// and logs a warning.
 async fn listen_on_any_loopback(
+    opener: &mut PortOpener,
     last: Option<IpAddr>,
     holder: Option<Pid>,
 ) -> Result<Option<(IpAddr, ResolverSockets)>, Option<String>> {
     let candidates = LOOPBACKS.map(|last| IpAddr::from(Ipv4Addr::new(127, 0, 1, last)));
     for ip in last.into_iter().chain(candidates) {
-        match bind_or_join(ip, holder.filter(|_| last == Some(ip))).await {
+        match opener.bind_or_join(ip, holder.filter(|_| last == Some(ip))).await {
             Ok(sockets) => return Ok(Some((ip, sockets))),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 return Err(Some(complain(ip, &error)));
@@ -363,60 +388,6 @@ async fn listen_on_any_loopback(
     Ok(None)
 }
 
-async fn bind(ip: IpAddr) -> io::Result<ResolverSockets> {
-    Ok((UdpSocket::bind((ip, PORT)).await?, TcpListener::bind((ip, PORT)).await?))
-}
-
-/// Opens port 53 of an address that the machine will have later. Podman's bridge exists only while containers use it.
-fn bind_absent(ip: IpAddr) -> io::Result<ResolverSockets> {
-    let open = |kind| -> io::Result<OwnedFd> {
-        let family = if ip.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-        let socket = net::socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
-        sockopt::set_ip_freebind(&socket, true)?;
-        sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
-        net::bind(&socket, &SocketAddr::new(ip, PORT))?;
-        Ok(socket)
-    };
-    let (udp, tcp) = (open(SocketType::DGRAM)?, open(SocketType::STREAM)?);
-    net::listen(&tcp, libc::SOMAXCONN)?;
-    Ok((UdpSocket::from_std(udp.into())?, TcpListener::from_std(tcp.into())?))
-}
-
-/// Opens port 53 of an address. If the process `holder` has the port, both share it: for a moment if that is the standby
-/// process of this agent, from then on if it is this process, with another agent.
-async fn bind_or_join(ip: IpAddr, holder: Option<Pid>) -> io::Result<ResolverSockets> {
-    match bind(ip).await {
-        Err(taken) if holder.is_some() && taken.kind() == io::ErrorKind::AddrInUse => {
-            shared_sockets::join((ip, PORT).into(), holder).map_err(|_| taken)
-        }
-        bound => bound,
-    }
-}
-
-/// Opens port 53 of an address that the agents of this cluster share.
-async fn bind_shared(ip: IpAddr, cluster: &ServedCluster) -> io::Result<ResolverSockets> {
-    let is_present = dns::has_address(ip);
-    match if is_present { bind(ip).await } else { bind_absent(ip) } {
-        Ok((udp, tcp)) => {
-            // If agents of different clusters start at the same time, one of them gets the port.
-            shared_sockets::offer(&udp, &tcp)?;
-            Ok((udp, tcp))
-        }
-        Err(taken) if is_present && taken.kind() == io::ErrorKind::AddrInUse => {
-            let address = SocketAddr::new(ip, PORT);
-            match cluster_at(address, &cluster.domain).await {
-                Ok(Some(id)) if id == cluster.id => {
-                    // It reads what all processes of the machine have open.
-                    let joining = system::tasks::spawn_blocking(move || shared_sockets::join(address, None));
-                    joining.await.map_err(io::Error::other)?
-                }
-                _ => Err(taken),
-            }
-        }
-        Err(error) => Err(error),
-    }
-}
-
 const COMMANDS_NEED_ROOT: &str = "commands without a container cannot resolve names of the cluster, because only root can give \
                                   them a resolv.conf of their own. Run the agent as root, or give them an image";
 
@@ -426,8 +397,7 @@ const LOSS: &str = "tasks get the machine's own resolvers and do not see names o
 fn complain(ip: IpAddr, error: &io::Error) -> String {
     let remedy = match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            "run the agent as root. `setcap cap_net_bind_service=+ep` on its program is enough for containers, but not for \
-             commands without one"
+            "run the agent as root. For containers it is enough to be in the group docker"
         }
         _ => "choose a free address with --resolver-ip",
     };
@@ -440,7 +410,13 @@ fn complain(ip: IpAddr, error: &io::Error) -> String {
 mod tests {
     use uuid::Uuid;
 
+    use dns::resolver::cluster_at;
+
     use super::*;
+
+    async fn bind(ip: IpAddr) -> io::Result<ResolverSockets> {
+        PortOpener::new(PortAccess::Own).bind_or_join(ip, None).await
+    }
 
     fn cluster(id: u128) -> ServedCluster {
         ServedCluster { id: Uuid::from_u128(id), domain: "mesos".to_owned() }

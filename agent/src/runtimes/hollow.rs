@@ -309,6 +309,7 @@ mod tests {
             agent: AgentId::new("a"),
             sandbox: PathBuf::new(),
             volumes: PathBuf::new(),
+            login: None,
             resolvers: Resolvers::default(),
             devices: Vec::new(),
             has_raw_sockets: true,

@@ -54,9 +54,19 @@ pub(crate) fn join(address: SocketAddr, holder: Option<Pid>) -> io::Result<(UdpS
     shared_port::listening_at(address, copies)
 }
 
+/// Whether any process has a UDP socket at exactly this address.
+pub(crate) fn is_open(address: SocketAddr) -> bool {
+    udp_sockets(address).is_some_and(|list| inode_in(&list, address).is_some())
+}
+
+/// Returns the kernel's list of the UDP sockets of an address's family.
+fn udp_sockets(address: SocketAddr) -> Option<String> {
+    fs::read_to_string(if address.is_ipv4() { "/proc/net/udp" } else { "/proc/net/udp6" }).ok()
+}
+
 /// Returns the process that has the UDP socket at an address open.
 fn holder_of(address: SocketAddr) -> Option<Pid> {
-    let list = fs::read_to_string(if address.is_ipv4() { "/proc/net/udp" } else { "/proc/net/udp6" }).ok()?;
+    let list = udp_sockets(address)?;
     let socket = format!("socket:[{}]", inode_in(&list, address)?);
     let mut processes = proc::all_processes().into_keys().filter_map(Pid::from_raw);
     processes.find(|process| open_files(*process).any(|(_, target)| target == socket))

@@ -8,7 +8,7 @@ mod container_network;
 pub mod task_key;
 pub mod timed_log;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -27,6 +27,7 @@ use spec::task::fault::TaskFault;
 use spec::task::image::{ImageHealth, ImagePin, TaskImage};
 use spec::task::image_pull::PullFailure;
 use spec::task::port_conflict;
+use spec::task::registry::RegistryLogin;
 use spec::task::runtime::RuntimeKind;
 use spec::task::template::ContainerRole;
 use spec::wire::exec::TerminalSize;
@@ -66,6 +67,8 @@ pub struct LaunchSpec {
     pub kept_files: Option<PathBuf>,
     /// The image to run, whatever its tag means now.
     pub image: Option<Box<ImagePin>>,
+    /// The login that the cluster keeps for the registry of the image.
+    pub login: Option<Box<ClusterLogin>>,
     /// DNS servers for the task.
     pub resolvers: Resolvers,
     /// The devices that the task has for itself.
@@ -77,6 +80,15 @@ pub struct LaunchSpec {
     pub no_new_privs: bool,
     /// What else a container needs that is one of several in its task.
     pub part: Option<Box<TaskPart>>,
+}
+
+/// A login that the leader has sent with a launch.
+#[derive(Clone, Debug)]
+pub struct ClusterLogin {
+    /// What the registry is told.
+    pub login: RegistryLogin,
+    /// The group that it is for; `None` for the whole cluster.
+    pub group: Option<String>,
 }
 
 /// The place of a shared volume on this machine.
@@ -481,9 +493,19 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
         Ok(())
     }
 
-    /// Pulls an image for a person who waits: unlike [`Self::fetch`], it neither retries nor falls back on the one that it has.
+    /// Pulls the image of a launch for a person who waits: unlike [`Self::fetch`], it doesn't fall back on the one that it has.
+    async fn pull_for_lookup(&self, _launch: &LaunchSpec) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
+    /// Like [`Self::pull_for_lookup`], with the machine's own login.
     async fn pull_image(&self, _name: &str) -> Result<(), RuntimeError> {
         Ok(())
+    }
+
+    /// Finds out whether a registry accepts a login.
+    async fn try_login(&self, _registry: &str, _login: RegistryLogin) -> transfer::LoginVerdict {
+        transfer::LoginVerdict::Unknown("only Docker pulls images".to_owned())
     }
 
     /// Describes the images of a call that are on this machine.
@@ -563,6 +585,11 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// Returns the state of the `HEALTHCHECK` of a task's image; `None` if there is no such check.
     async fn image_health(&self, _task: &TaskId) -> Result<Option<ImageHealth>, RuntimeError> {
         Ok(None)
+    }
+
+    /// Returns the tasks that somebody has paused.
+    async fn paused_tasks(&self) -> Result<BTreeSet<TaskId>, RuntimeError> {
+        Ok(BTreeSet::new())
     }
 
     /// Returns the name of the control group with all processes of a task; `None` if it has no process.

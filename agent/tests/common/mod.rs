@@ -138,6 +138,7 @@ pub fn launch(task: &TaskId, sandbox: PathBuf, fields: Value) -> LaunchSpec {
         agent: AgentId::new("test-S0"),
         sandbox,
         volumes: PathBuf::new(),
+        login: None,
         resolvers: Resolvers::default(),
         devices: Vec::new(),
         has_raw_sockets: true,

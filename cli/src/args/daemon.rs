@@ -272,6 +272,9 @@ pub struct AgentArgs {
     /// Host name of this agent, shown as the host of its tasks.
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,
+    /// Give --ip as the host of its tasks, because --hostname is in no DNS outside the cluster.
+    #[arg(long)]
+    pub advertise_ip: bool,
     /// Ranges of the host ports for tasks. Agents on one machine need different ones. By default 31000-32000, or
     /// 30000-30999 and so on if another agent on this machine has these.
     #[arg(long, value_name = "FROM-TO[,FROM-TO]")]

@@ -44,6 +44,9 @@ A master that lost its data directory joins again under its old name and replace
     /// Act for the tasks of an agent that has ended; started by the agent.
     #[command(hide = true)]
     Standby,
+    /// Bind sockets to port 53 for an agent that is not root; started by the agent, in a container.
+    #[command(hide = true)]
+    BindHelper { socket_name: String },
     /// Run as the load balancer of an agent; started by the agent.
     #[command(hide = true)]
     ServeIngress {

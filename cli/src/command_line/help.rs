@@ -39,7 +39,8 @@ pub fn by_task(cli: Command, lists_all: bool) -> Command {
     }
     let _ = write!(
         page,
-        "\n`clusterctl help --all` lists all commands, and `clusterctl help COMMAND` explains one.\n\n{title}Options:{title:#}\n{{options}}"
+        "\nApps are Marathon's JSON, or Compose projects. A task listens on $PORT, and others find it in DNS\nas NAME.marathon.mesos.\n\
+         \n`clusterctl help --all` lists all commands, and `clusterctl help COMMAND` explains one.\n\n{title}Options:{title:#}\n{{options}}"
     );
     cli.help_template(page)
 }

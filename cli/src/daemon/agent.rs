@@ -126,6 +126,7 @@ fn options(args: AgentArgs, masters: Vec<SocketAddr>) -> anyhow::Result<AgentOpt
         ingress: super::ingress_flags::of_agent(&args)?,
         public_ips: args.public_ip,
         hostname: args.hostname,
+        advertises_ip: args.advertise_ip,
         ports: args.ports.as_deref().map(agent::options::parse_ports).transpose().context("--ports")?,
         fixed_ports: agent::options::parse_ports(&args.fixed_ports).context("--fixed-ports")?,
         attributes: agent::options::parse_attributes(&args.attributes).context("--attributes")?,

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use agent::options::AgentOptions;
-use agent::runtimes::docker::remove_if_denied;
+use agent::runtimes::docker::{DockerRuntime, remove_if_denied};
 use agent::sandbox::ConfinedDir;
 use anyhow::{Context, bail};
 use rustix::process::geteuid;
@@ -19,6 +19,9 @@ use uuid::Uuid;
 /// Prefix of temporary directories. The process id, a dash and a random number follow, so that other users
 /// cannot predict the name.
 const TEMPORARY_PREFIX: &str = "gantry-dev-";
+
+/// Time for Docker to say what kind it is.
+const ENGINE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Name of the first master's directory. The names for other masters end with a number.
 const MASTER_DIR: &str = "master";
@@ -35,13 +38,13 @@ pub struct DevDataDir {
 }
 
 impl DevDataDir {
-    /// Creates the given directory or a temporary one.
-    pub fn open(given: Option<&Path>) -> anyhow::Result<Self> {
+    /// Creates the given directory, or a temporary one in `parent`.
+    pub fn open(given: Option<&Path>, parent: &Path) -> anyhow::Result<Self> {
         let (dir, temporary) = match given {
             Some(dir) => (dir.to_owned(), false),
             None => {
                 let (process, random) = (std::process::id(), Uuid::new_v4().as_fields().0);
-                (std::env::temp_dir().join(format!("{TEMPORARY_PREFIX}{process}-{random:08x}")), true)
+                (parent.join(format!("{TEMPORARY_PREFIX}{process}-{random:08x}")), true)
             }
         };
         files::make_dir(&dir, files::TRAVERSABLE)
@@ -71,6 +74,16 @@ impl DevDataDir {
     /// Returns the data directory of an agent, counted from 0.
     pub fn agent_dir(&self, number: u8) -> PathBuf {
         self.path.join(format!("agent-{}", number + 1))
+    }
+}
+
+/// Returns where temporary data directories are. Docker mounts parts of them into containers, and its snap has a `/tmp` of its own.
+pub async fn temporary_parent() -> PathBuf {
+    let connecting = tokio::time::timeout(ENGINE_TIMEOUT, DockerRuntime::is_snap_at(None));
+    let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_dir());
+    match home {
+        Some(home) if connecting.await == Ok(true) => home.join("snap/docker/common"),
+        _ => std::env::temp_dir(),
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ use scheduler::master::{Master, MasterSetup, MasterStart};
 use state::{Agent, Presence, RoutingScope};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info, warn};
+use tracing::{error, warn};
 
 use super::agent::{resolver, runtime};
 use super::data_dir::{self, DevDataDir};
@@ -29,6 +30,9 @@ use super::master::{features, forward_settings, mesos_dns_options, zone_settings
 use super::{banner, check_exposure, docs_file, ingress_flags, start_error, tls};
 use crate::allocator;
 use crate::args::DevArgs;
+
+/// Log filter unless `GANTRY_LOG` is set. The events of a working cluster would bury the banner and any warning.
+pub const LOG_FILTER: &str = "warn";
 
 /// Time after which an agent is declared lost. Agents in the same process reconnect at once or never.
 const AGENT_TIMEOUT_MILLIS: u64 = 15_000;
@@ -48,12 +52,11 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     let fixed = args.fixed_ports.as_deref().map(parse_ports).transpose().context("--fixed-ports")?;
     let ports = agent_ports(&parse_ports(&args.ports).context("--ports")?, fixed.as_deref(), args.agents)?;
     ingress_flags::of_dev(&args)?;
-    warn_about_abandoned();
     let mut stop = StopSignals::listen()?;
-    let data_dir = DevDataDir::open(args.data_dir.as_deref())?;
-    super::hide_usual_events();
+    let temporary_parent = data_dir::temporary_parent().await;
+    warn_about_abandoned(&temporary_parent);
+    let data_dir = DevDataDir::open(args.data_dir.as_deref(), &temporary_parent)?;
     let ended = run_cluster(&args, ports, &data_dir, &mut stop).await;
-    super::show_all_events();
     if data_dir.temporary {
         remove_temporary(&data_dir).await;
     }
@@ -160,7 +163,6 @@ async fn announce_when_up(args: &DevArgs, data_dir: &DevDataDir, masters: &[Mast
         );
     }
     terminal::announce(&text);
-    super::show_all_events();
     std::future::pending().await
 }
 
@@ -168,8 +170,8 @@ fn has_ingress(args: &DevArgs) -> bool {
     ingress_flags::of_dev(args).is_ok_and(|choice| choice != IngressChoice::Off)
 }
 
-fn warn_about_abandoned() {
-    for dir in data_dir::abandoned_dirs(&std::env::temp_dir()) {
+fn warn_about_abandoned(parent: &Path) {
+    for dir in data_dir::abandoned_dirs(parent) {
         let dir = quote(&dir.display().to_string());
         warn!(
             "a cluster was killed and may have left tasks: `clusterctl dev --data-dir {dir} --remove` ends them"
@@ -182,7 +184,7 @@ async fn remove_temporary(data_dir: &DevDataDir) {
     // A cluster that could not start has no agent and no tasks, and another one may run beside it.
     if data_dir.agent_dir(0).is_dir() {
         // Tasks get some seconds to end.
-        info!(%dir, "ending the tasks of this cluster and removing its data");
+        terminal::announce(&format!("ending the tasks of this cluster and removing its data in {dir}"));
     }
     if let Err(error) = data_dir::remove_any(&data_dir.path).await {
         let dir = quote(&dir.to_string());

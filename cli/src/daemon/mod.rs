@@ -20,7 +20,6 @@ use std::io::{ErrorKind, IsTerminal};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ::master::context::options::DocsFile;
@@ -30,7 +29,6 @@ use identity::TlsMode;
 use scheduler::master::MasterError;
 use system::files;
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::writer::MakeWriterExt;
 
 use crate::allocator;
 
@@ -44,8 +42,7 @@ pub fn start_log(default_filter: &str) {
         .and_then(|given| EnvFilter::builder().parse(with_current_targets(&given)).ok())
         .unwrap_or_else(|| EnvFilter::new(default_filter));
     let terminal = std::io::stderr().is_terminal();
-    let output = (|| LogOutput).with_filter(is_shown);
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(output).with_ansi(terminal).init();
+    tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| LogOutput).with_ansi(terminal).init();
 }
 
 /// Runs a daemon on its own async runtime, with logs on standard error.
@@ -95,29 +92,6 @@ pub async fn wait_for_disk(dir: &Path) {
         let seconds = begun.elapsed().as_secs();
         tracing::info!(%dir, seconds, "the disk of the data directory answers again");
     }
-}
-
-/// Whether only warnings and errors are logged.
-static HIDES_USUAL_EVENTS: AtomicBool = AtomicBool::new(false);
-/// Maximum time for which events are hidden. A start that takes longer is not a usual one, and its log says what it does.
-const HIDDEN_MAX: Duration = Duration::from_secs(5);
-
-/// Leaves out the events of a usual start if a person reads the log on a terminal and has not chosen its contents.
-fn hide_usual_events() {
-    let is_chosen = std::env::var_os("GANTRY_LOG").is_some();
-    HIDES_USUAL_EVENTS.store(std::io::stderr().is_terminal() && !is_chosen, Ordering::Relaxed);
-    system::tasks::spawn(async {
-        tokio::time::sleep(HIDDEN_MAX).await;
-        show_all_events();
-    });
-}
-
-fn show_all_events() {
-    HIDES_USUAL_EVENTS.store(false, Ordering::Relaxed);
-}
-
-fn is_shown(event: &tracing::Metadata<'_>) -> bool {
-    *event.level() <= tracing::Level::WARN || !HIDES_USUAL_EVENTS.load(Ordering::Relaxed)
 }
 
 /// Returns the file of the documentation that masters serve at this path below `/docs`. Its search page searches for `query`.

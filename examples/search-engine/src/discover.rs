@@ -73,11 +73,15 @@ fn addresses(records: &[Record], name: &Name) -> Vec<IpAddr> {
     records.iter().filter(|record| record.name == *name).filter_map(|record| record.data.ip_addr()).collect()
 }
 
-/// Returns the name server of `$RESOLVER`, or those of `/etc/resolv.conf`.
+/// Returns the name server of `$RESOLVER`, or those of `/etc/resolv.conf`. An agent that can't give a command a `resolv.conf` of its own
+/// sets `$GANTRY_DNS` instead.
 fn name_servers(resolver: Option<&str>) -> anyhow::Result<Vec<SocketAddr>> {
     if let Some(text) = resolver {
         let with_port = text.parse().or_else(|_| text.parse().map(|ip: IpAddr| SocketAddr::new(ip, 53)));
         return Ok(vec![with_port.with_context(|| format!("$RESOLVER is `{text}`, not IP or IP:PORT"))?]);
+    }
+    if let Ok(servers) = std::env::var("GANTRY_DNS") {
+        return Ok(servers.split(',').filter_map(|server| server.parse().ok()).collect());
     }
     let text = std::fs::read_to_string("/etc/resolv.conf").context("cannot read /etc/resolv.conf")?;
     Ok(resolv_conf(&text))

@@ -197,6 +197,11 @@ pub fn apps_below<'s>(state: &'s State, group: &str) -> Option<Vec<&'s Arc<AppEn
     state.has_group(&group).then(|| state.apps_below(&group).collect())
 }
 
+/// Returns the `host` of an agent's tasks, to which clients connect, or its id if the agent is not known any more.
+pub fn task_host(agent: Option<&Agent>, id: &AgentId) -> String {
+    agent.map_or_else(|| id.to_string(), |agent| agent.info.task_host())
+}
+
 /// Returns the host name of an agent, or its id if the agent is not known any more.
 pub fn agent_hostname<'s>(agent: Option<&'s Agent>, id: &'s AgentId) -> &'s str {
     agent.map_or(id.as_str(), |agent| &agent.info.hostname)

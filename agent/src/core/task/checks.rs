@@ -3,6 +3,7 @@
 use base::cold::ColdSort;
 use base::time::Timestamp;
 use spec::app::{App, PrimaryCheck};
+use spec::task::agent_text;
 use spec::task::image::ImageHealth;
 use spec::wire::ReadinessReport;
 
@@ -64,6 +65,24 @@ impl LocalTask {
             && image.health.as_ref().is_none_or(|known| known.differs_from(&health))
         {
             image.health = Some(health);
+            self.queue_report(cx);
+        }
+    }
+
+    /// Reports that Docker has paused the container of an app's task, or lets it run again. Checks of the app notice that themselves.
+    pub(in crate::core) fn set_paused(&mut self, is_paused: bool, cx: &mut TaskContext<'_>) {
+        let has_no_checks = self.app.as_ref().is_some_and(|app| app.heeds_image_check());
+        if !has_no_checks || self.id().app().is_none() || self.is_part() {
+            return;
+        }
+        let paused = ImageHealth::Unhealthy(agent_text::PAUSED.to_owned());
+        if is_paused {
+            return self.image_checked(paused, cx);
+        }
+        if self.phase == Phase::Running
+            && let Some(image) = &mut self.report.image
+            && image.health.take_if(|health| *health == paused).is_some()
+        {
             self.queue_report(cx);
         }
     }

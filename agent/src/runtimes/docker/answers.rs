@@ -16,6 +16,7 @@ pub(super) struct EngineInfo {
     pub(super) driver_status: Option<Vec<Vec<String>>>,
     pub(super) live_restore_enabled: Option<bool>,
     pub(super) memory_limit: Option<bool>,
+    pub(super) operating_system: Option<String>,
     pub(super) plugins: Option<Plugins>,
     pub(super) security_options: Option<Vec<String>>,
 }

@@ -21,6 +21,8 @@ pub(super) const AT_AGENT_LABEL: &str = "gantry.at-agent";
 const ROOTLESS_DNS: &str = "containers cannot resolve names of the cluster, because the container engine is rootless and has a \
                             network of its own. Use an engine that runs as root, or start the agent with --resolver-ip and an \
                             address of the machine other than loopback";
+const DESKTOP_DNS: &str = "containers cannot resolve names of the cluster, because Docker Desktop runs them in a virtual machine. Use \
+                           Docker Engine, or start the agent with --resolver-ip and an address of the machine other than loopback";
 const NO_LIMITS: &str = "containers run without memory limits, because the container engine cannot use the memory cgroup: \
                          `docker info` says why. A rootless engine needs cgroup v2 and systemd";
 
@@ -29,6 +31,9 @@ const NO_LIMITS: &str = "containers run without memory limits, because the conta
 pub(super) struct EngineTraits {
     pub(super) is_podman: bool,
     pub(super) is_rootless: bool,
+    /// Docker Desktop, whose containers run in a virtual machine.
+    pub(super) is_desktop: bool,
+    pub(super) is_snap: bool,
     /// Whether the users of containers are other users on the machine (`userns-remap`).
     pub(super) remaps_users: bool,
     /// Whether containers run on while the engine is stopped.
@@ -46,6 +51,11 @@ impl EngineTraits {
         Self {
             is_podman,
             is_rootless: names.contains(&"rootless"),
+            is_desktop: info
+                .operating_system
+                .as_ref()
+                .is_some_and(|system| system.starts_with("Docker Desktop")),
+            is_snap: info.docker_root_dir.as_ref().is_some_and(|dir| dir.starts_with("/var/snap/")),
             remaps_users: names.contains(&"userns"),
             keeps_containers: is_podman || info.live_restore_enabled == Some(true),
             has_selinux: names.contains(&"selinux"),
@@ -55,8 +65,9 @@ impl EngineTraits {
 
     /// What containers have to do without on this engine.
     pub(super) fn conditions(self) -> MachineConditions {
+        let dns = self.is_rootless.then_some(ROOTLESS_DNS).or(self.is_desktop.then_some(DESKTOP_DNS));
         MachineConditions {
-            dns: self.is_rootless.then(|| ROOTLESS_DNS.to_owned()),
+            dns: dns.map(str::to_owned),
             limits: self.lacks_limits.then(|| NO_LIMITS.to_owned()),
             ..MachineConditions::default()
         }
@@ -69,9 +80,10 @@ impl EngineTraits {
         }
         let config = host(body);
         let wants_host = config.network_mode.as_deref() == Some(network::HOST);
-        // The "host" of rootless Docker is a network namespace of its own. With remapped users Docker refuses the host's network,
-        // and turning the mapping off is for the app to ask.
+        // The "host" of rootless Docker is a network namespace of its own, and that of Docker Desktop a virtual machine. With remapped
+        // users Docker refuses the host's network, and turning the mapping off is for the app to ask.
         let lacks_host = (self.is_rootless && !self.is_podman)
+            || self.is_desktop
             || (self.remaps_users && config.userns_mode.as_deref() != Some("host"));
         if wants_host && lacks_host {
             // Health checks of tasks in the host's network connect to loopback.
@@ -79,7 +91,7 @@ impl EngineTraits {
             let addresses = network::publish_addresses(loopback, publish_on, Some(loopback));
             network::replace_host_network(launch, &addresses, body);
         }
-        if self.is_rootless || (wants_host && lacks_host) {
+        if self.is_rootless || self.is_desktop || (wants_host && lacks_host) {
             body.labels.get_or_insert_default().insert(AT_AGENT_LABEL.to_owned(), String::new());
         }
     }
@@ -165,6 +177,19 @@ mod tests {
                 assert_eq!(body["Labels"][AT_AGENT_LABEL], "");
             }
         }
+    }
+
+    #[test]
+    fn docker_desktop_publishes_host_ports_and_is_named_as_the_cause_of_missing_names() {
+        let info = serde_json::from_value(json!({"OperatingSystem": "Docker Desktop"})).unwrap();
+        let desktop = EngineTraits::of(&info, &SystemVersion::default());
+        let config = &adapted(desktop, json!([]), json!([]))["HostConfig"];
+        assert_eq!(config["NetworkMode"], "bridge");
+        assert_eq!(
+            config["PortBindings"]["31001/tcp"][1],
+            json!({"HostIp": "127.0.0.1", "HostPort": "31001"})
+        );
+        assert!(desktop.conditions().dns.unwrap().contains("Docker Desktop"));
     }
 
     #[test]

@@ -8,12 +8,10 @@ use std::path::Path;
 
 use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, HostConfig, Mount, MountType};
-use bollard::query_parameters::{
-    CreateImageOptionsBuilder, RemoveImageOptions, UploadToContainerOptionsBuilder,
-};
-use futures_util::TryStreamExt;
+use bollard::query_parameters::UploadToContainerOptionsBuilder;
 
-use super::{container, transport};
+use super::container;
+use super::empty_image::EmptyImage;
 
 /// The repository of the empty image, which exists during a removal.
 const REPOSITORY: &str = "gantry-remover";
@@ -45,20 +43,9 @@ pub async fn remove_by_engine(socket: Option<&Path>, dir: &Path) -> io::Result<(
     header.set_gid(0);
     archive.append_data(&mut header, name, io::empty())?;
     let archive = archive.into_inner()?;
-    let socket = transport::find_socket(socket.map(Path::to_owned)).await.map_err(io::Error::other)?;
-    let (api, _) = transport::connect(&socket).await.map_err(io::Error::other)?;
-    let tag = uuid::Uuid::new_v4().simple().to_string();
-    let (image, container) = (format!("{REPOSITORY}:{tag}"), format!("{REPOSITORY}-{tag}"));
-    // An archive without entries is two empty blocks.
-    let empty = bollard::body_full(vec![0_u8; 1024].into());
-    let import = CreateImageOptionsBuilder::default().from_src("-").repo(REPOSITORY).tag(&tag).build();
-    let imported = api.create_image(Some(import), Some(empty), None).try_for_each(|_| async { Ok(()) });
-    imported.await.map_err(io::Error::other)?;
-    let copied = copy_into(&api, &container, &image, parent, archive).await;
-    container::discard(&api, &container).await;
-    if let Err(error) = api.remove_image(&image, None::<RemoveImageOptions>, None).await {
-        tracing::warn!(image, %error, "removing a temporary image failed");
-    }
+    let empty = EmptyImage::import(socket, REPOSITORY).await?;
+    let copied = copy_into(&empty.api, &empty.container, &empty.image, parent, archive).await;
+    empty.remove().await;
     copied.map_err(io::Error::other)?;
     std::fs::remove_file(dir)
 }

@@ -9,19 +9,18 @@ use std::time::Duration;
 
 use base::backoff::Backoff;
 use base::cold::ColdCollect;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
 use bollard::query_parameters::{CreateImageOptionsBuilder, RemoveImageOptions};
-use ring::digest;
-use spec::task::image_pull::{PullFailure, progress_text, retry_text};
+use spec::task::image_pull::{PullFailure, names_failed_lookup, progress_text, retry_text};
+pub(super) use spec::task::registry::named_registry as registry;
 use system::clock;
 use system::disk_space::DiskSpace;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::answers::ListedImage;
+use super::credentials::PullLogin;
 use super::pull_progress::{self, LastDownload};
 use super::pulled_images::{PulledImage, PulledImages};
 use super::transport::ApiVersion;
@@ -46,12 +45,11 @@ pub(super) struct Images {
     last_download: LastDownload,
 }
 
-/// Distinguishes logins without keeping them; `None` is that of the agent.
+/// Distinguishes logins without keeping them; `None` is one that all apps have.
 type LoginHash = Option<String>;
 
-fn login_hash(login: Option<&DockerCredentials>) -> LoginHash {
-    let login = serde_json::to_vec(login?).ok()?;
-    Some(STANDARD.encode(digest::digest(&digest::SHA256, &login)))
+fn login_hash(login: Option<&PullLogin>) -> LoginHash {
+    login?.holders.clone()
 }
 
 /// A pull in progress. It is cancelled when the last task that waits for it is gone, and with it the last receiver.
@@ -105,12 +103,7 @@ impl Images {
 
     /// Whether an app with this login has to pull an image that is on this machine, because only other apps have shown that
     /// they may use the image.
-    pub(super) fn is_withheld(
-        &self,
-        id: Option<&str>,
-        image: &str,
-        login: Option<&DockerCredentials>,
-    ) -> bool {
+    pub(super) fn is_withheld(&self, id: Option<&str>, image: &str, login: Option<&PullLogin>) -> bool {
         id.is_some_and(|id| self.pulled.is_withheld(id, image, login_hash(login).as_deref()))
     }
 
@@ -180,7 +173,7 @@ impl Images {
     pub(super) async fn pull(
         &self,
         image: &str,
-        login: Option<DockerCredentials>,
+        login: Option<PullLogin>,
         progress: &ProgressFn,
     ) -> Result<(), RuntimeError> {
         let image = with_tag(image);
@@ -188,11 +181,30 @@ impl Images {
         with_retries(&image, progress, || self.pull_once(&image, login.clone(), progress)).await
     }
 
+    /// Like [`Self::pull`], for a person who waits. If the registry's name does not resolve, it is probably misspelt, or the machine
+    /// is offline, so that is not tried again.
+    pub(super) async fn pull_for_person(
+        &self,
+        image: &str,
+        login: Option<PullLogin>,
+    ) -> Result<(), RuntimeError> {
+        let progress: ProgressFn = Arc::new(|_: &str| {});
+        match self.pull_once(&with_tag(image), login.clone(), &progress).await {
+            Err(RuntimeError::Pull { reason, failure, .. })
+                if failure.may_pass() && !names_failed_lookup(&reason) =>
+            {
+                sleep(RETRY_PAUSE_MIN).await;
+                self.pull(image, login, &progress).await
+            }
+            pulled => pulled,
+        }
+    }
+
     /// Pulls an image, or joins the pull of the same image that is already in progress.
     pub(super) async fn pull_once(
         &self,
         image: &str,
-        login: Option<DockerCredentials>,
+        login: Option<PullLogin>,
         progress: &ProgressFn,
     ) -> Result<(), RuntimeError> {
         let pull = self.join(image, login);
@@ -216,7 +228,7 @@ impl Images {
     pub(super) async fn refresh(
         &self,
         image: &str,
-        login: Option<DockerCredentials>,
+        login: Option<PullLogin>,
         progress: &ProgressFn,
     ) -> Result<(), RuntimeError> {
         let may_use = |id: String| !self.is_withheld(Some(&id), image, login.as_ref());
@@ -233,7 +245,7 @@ impl Images {
         Ok(())
     }
 
-    fn join(&self, image: &str, login: Option<DockerCredentials>) -> Arc<Pull> {
+    fn join(&self, image: &str, login: Option<PullLogin>) -> Arc<Pull> {
         let key = (image.to_owned(), login_hash(login.as_ref()));
         let mut running = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
         running.retain(|_, pull| pull.strong_count() > 0);
@@ -248,15 +260,15 @@ impl Images {
         }
     }
 
-    fn begin(&self, image: String, login: Option<DockerCredentials>) -> Pull {
+    fn begin(&self, image: String, login: Option<PullLogin>) -> Pull {
         let (report, state) = watch::channel(PullState::Working(progress_text(&image, None)));
         let (api, config, pulled) = (self.api.clone(), self.config.clone(), self.pulled.clone());
         let (engine, last_download) = (self.engine.clone(), self.last_download.clone());
         let hash = login_hash(login.as_ref());
         system::tasks::spawn(async move {
             let credentials = match login {
-                None => credentials::find(config.as_deref(), registry(&image)).await,
-                login => login,
+                None => credentials::of_machine(config.as_deref(), registry(&image)).await,
+                Some(login) => Some(login.credentials),
             };
             let pulling = run(&api, credentials.clone(), &image, &last_download, &report);
             let result = run_and_record(pulling, &api, &engine, credentials, &image, hash, &pulled).await;
@@ -359,13 +371,6 @@ async fn forget_deleted(engine: &ApiVersion, pulled: &PulledImages) {
         }
         Err(error) => tracing::debug!(%error, "listing the images failed"),
     }
-}
-
-/// The registry in an image reference: `localhost/x`, `reg.example.com/x`, `reg:5000/x` (the rule of Docker's
-/// own parser). `None` means Docker Hub or an image that was built on this machine.
-pub(super) fn registry(image: &str) -> Option<&str> {
-    let (host, _) = image.split_once('/')?;
-    (host == "localhost" || host.contains(['.', ':'])).then_some(host)
 }
 
 /// Adds the default tag if there is none; otherwise Docker would pull every tag of the repository.
@@ -502,7 +507,7 @@ mod engine_tests {
         let docker = DockerRuntime::connect(Some(socket), "owner").await.unwrap();
         let login = DockerCredentials { username: Some("ann".to_owned()), ..DockerCredentials::default() };
         let progress: ProgressFn = Arc::new(|_: &str| {});
-        docker.images.pull("nginx", Some(login), &progress).await.unwrap();
+        docker.images.pull("nginx", Some(PullLogin::of_app(login)), &progress).await.unwrap();
         assert!(docker.images.pulled.contains(ID));
         assert!(matches!(docker.check_login(&launch(json!({}))).await, Err(RuntimeError::NotFetched)));
     }
@@ -565,7 +570,8 @@ mod engine_tests {
         let (api, exec) = transport::connect(&socket).await.unwrap();
         let images = Images::new(api, exec.version, None);
         let login = |name: &str| {
-            Some(DockerCredentials { username: Some(name.to_owned()), ..DockerCredentials::default() })
+            let login = DockerCredentials { username: Some(name.to_owned()), ..DockerCredentials::default() };
+            Some(PullLogin::of_app(login))
         };
         images.pulled.on_pulled(
             "reg:5000/web:1",

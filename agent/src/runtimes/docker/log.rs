@@ -17,9 +17,11 @@ use spec::app::App;
 use spec::streams::log_time::{NANOS_PER_MILLI, parse_line_time};
 use spec::wire::{LogFile, OpenLog};
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::answers::EngineInfo;
 use super::container::InspectedContainer;
+use super::damaged_log::{self, CombinedLog, RestOfLog};
 use super::transport::ApiVersion;
 use super::{create, errors};
 use crate::options::ShimCommand;
@@ -152,6 +154,10 @@ impl ContainerLogs {
             lines: stream::empty().boxed(),
             times: TimedLines::new(request),
             opened_at: 0,
+            opened_tail: None,
+            last_read: 0,
+            last_damage: None,
+            next_damage: None,
             lagging_at: None,
             omits_line_breaks: self.has_exact_driver,
             // A tail may begin with the last part of a long line.
@@ -178,6 +184,13 @@ struct ContainerLogReader {
     lines: BoxStream<'static, Result<LogOutput, Error>>,
     times: TimedLines,
     opened_at: u64,
+    opened_tail: Option<u64>,
+    /// The time of the last line that the Engine has sent, also if the client didn't want it.
+    last_read: u64,
+    /// The time of the line before the damaged place that was passed last.
+    last_damage: Option<u64>,
+    /// The same for the next one, if the files show it.
+    next_damage: Option<u64>,
     /// The position of the last line, if it was read long after it was written.
     lagging_at: Option<u64>,
     /// In most releases [`EXACT_DRIVER`] omits the line break after the last part of a long line. It is added back, also in the
@@ -191,6 +204,15 @@ impl ContainerLogReader {
         let OpenLog { file, follow, after, since, .. } = self.request;
         self.times = TimedLines::new(&self.request);
         (self.opened_at, self.lagging_at) = (nanos(SystemTime::now()), None);
+        self.opened_tail = start.tail;
+        let is_ahead = |rest: &RestOfLog| start.tail.is_none_or(|tail| tail > rest.tail);
+        while let Some(rest) = self.damage_in_files().await {
+            if is_ahead(&rest) {
+                self.next_damage = Some(rest.after);
+                break;
+            }
+            self.last_damage = Some(rest.after);
+        }
         let first =
             since.map_or(0, |since| since.millis().saturating_mul(NANOS_PER_MILLI)).max(after.unwrap_or(0));
         if start.tail.is_none() && self.is_dropped(first).await {
@@ -211,14 +233,17 @@ impl ContainerLogReader {
 
     async fn next(mut self) -> Result<Option<(LogPart, Self)>, RuntimeError> {
         loop {
-            match self.next_of_run().await? {
-                Some(part) => return Ok(Some((part, self))),
-                None if !self.request.follow => return Ok(None),
-                None => {
-                    self.last_start =
-                        super::restart::next_start(&self.engine, &self.container, self.last_start).await
-                }
+            if let Some(part) = self.next_of_run().await? {
+                return Ok(Some((part, self)));
             }
+            if self.pass_damage().await? {
+                continue;
+            }
+            if !self.request.follow {
+                return Ok(None);
+            }
+            self.last_start =
+                super::restart::next_start(&self.engine, &self.container, self.last_start).await;
             if self.last_start.is_none() {
                 return Ok(None);
             }
@@ -227,10 +252,39 @@ impl ContainerLogReader {
         }
     }
 
+    /// Continues behind a damaged place, if the Engine has ended the log at one. Returns whether it has.
+    async fn pass_damage(&mut self) -> Result<bool, RuntimeError> {
+        let log = CombinedLog { api: &self.api, container: &self.container };
+        let rest = match self.next_damage.take() {
+            // The log may have grown since it was opened.
+            Some(_) => self.damage_in_files().await,
+            None => log.missed_rest(self.opened_tail, self.last_read).await,
+        };
+        let Some(rest) = rest.filter(|rest| Some(rest.after) > self.last_damage) else { return Ok(false) };
+        warn!(container = %self.container, "the log of a container is damaged; {} lines follow that place", rest.tail);
+
+        self.last_damage = Some(rest.after);
+        self.request.after = self.request.after.max(Some(rest.after));
+        self.open(TailStart { tail: Some(rest.tail), skip: 0 }).await?;
+        self.times.mark_dropped();
+        Ok(true)
+    }
+
+    fn damage_in_files(&self) -> impl Future<Output = Option<RestOfLog>> + use<> {
+        let file =
+            self.directory.as_ref().map(|directory| directory.join(format!("{}-json.log", self.container)));
+        let passed = self.last_damage;
+        async move { read_blocking(move || damaged_log::in_json_files(&file?, passed)).await.ok()? }
+    }
+
     async fn next_of_run(&mut self) -> Result<Option<LogPart>, RuntimeError> {
         while let Some(line) = self.lines.try_next().await.map_err(errors::runtime_error)? {
             let mut line = line.into_bytes();
             let (time, time_bytes) = parse_line_time(&line).unwrap_or_default();
+            if self.next_damage.is_some_and(|damage| time > damage) {
+                return Ok(None);
+            }
+            self.last_read = self.last_read.max(time);
             let is_last_part = self.is_within_line && line.len() - time_bytes < LINE_PART_BYTES;
             if self.omits_line_breaks && is_last_part && !line.ends_with(b"\n") {
                 line = [&line[..], b"\n"].concat().into();

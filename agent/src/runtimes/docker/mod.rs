@@ -5,14 +5,17 @@
 
 mod answers;
 mod attach;
+mod bind_helper;
 mod client_config;
 mod cluster_network;
 mod container;
 mod copy;
 mod create;
 mod credentials;
+mod damaged_log;
 mod default_bridge;
 mod devices;
+mod empty_image;
 mod engine;
 mod errors;
 mod exec;
@@ -40,7 +43,7 @@ mod usage;
 mod volume_parts;
 mod volumes;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -55,11 +58,14 @@ use bollard::query_parameters::KillContainerOptionsBuilder;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use spec::app::{DATA_DIR_LABEL, TASK_LABEL, TaskFiles};
 use spec::task::image::ImageHealth;
+use spec::task::registry::RegistryLogin;
 use spec::task::runtime::RuntimeKind;
 use spec::wire::{MachineConditions, OpenExec, OpenLog, ResourceUsage};
 use system::clock::now;
 use transfer::{TaskPath, TransferBody, TransferResult};
 
+pub(crate) use bind_helper::BindHelper;
+pub use bind_helper::run_bind_helper;
 pub use create::{SANDBOX, container_name, create_body};
 pub use foreign_files::{remove_by_engine, remove_if_denied};
 pub(crate) use network::{own_address, publish_addresses};
@@ -133,6 +139,7 @@ impl DockerRuntime {
         if info.cgroup_driver.is_some()
             && !engine.is_podman
             && !engine.is_rootless
+            && !engine.is_desktop
             && crate::held_level::since_0_5()
         {
             join_containers(has_systemd_cgroups);
@@ -193,13 +200,28 @@ impl DockerRuntime {
     }
 
     /// The host's address on Docker's default bridge, where containers can reach the agent. The bridge of a rootless engine is
-    /// in another network namespace.
+    /// in another network namespace, and that of Docker Desktop in a virtual machine.
     pub async fn bridge_gateway(&self) -> Option<IpAddr> {
-        if self.engine.is_rootless {
+        if self.engine.is_rootless || self.engine.is_desktop {
             return None;
         }
         let bridge = self.api.inspect_network("bridge", None).await.ok()?;
         bridge.ipam?.config?.into_iter().find_map(network::gateway)
+    }
+
+    /// Whether the Engine is Ubuntu's snap, which has a `/tmp` and a `/var/lib` of its own, and can't mount those of the machine.
+    pub(crate) fn is_snap(&self) -> bool {
+        self.engine.is_snap
+    }
+
+    /// Whether an Engine answers at `socket` (`None`: the usual one) that is Ubuntu's snap.
+    pub async fn is_snap_at(socket: Option<PathBuf>) -> bool {
+        let asking = async {
+            let (_, transport) =
+                transport::connect(&transport::find_socket(socket).await.ok()?).await.ok()?;
+            transport.version.get::<answers::EngineInfo>("/info").await.ok()
+        };
+        asking.await.is_some_and(|info| EngineTraits::of(&info, &Default::default()).is_snap)
     }
 
     /// Whether the default bridge exists only while containers use it.
@@ -311,7 +333,7 @@ impl DockerRuntime {
     async fn fetch_image(&self, launch: &LaunchSpec, progress: &ProgressFn) -> Result<(), RuntimeError> {
         let launch = &*self.with_pinned_image(launch).await?;
         let image = create::image_of(&launch.app)?;
-        let login = credentials::in_sandbox(&launch.sandbox, images::registry(&image.image));
+        let login = credentials::of_launch(launch, &image.image);
         if image.force_pull_image {
             return self.images.refresh(&image.image, login, progress).await;
         }
@@ -335,7 +357,7 @@ impl DockerRuntime {
             return Ok(());
         }
         let image = &create::image_of(&launch.app)?.image;
-        let login = credentials::in_sandbox(&launch.sandbox, images::registry(image));
+        let login = credentials::of_launch(launch, image);
         match self.images.inspect(image).await {
             Ok(found) if self.images.is_withheld(found.id.as_deref(), image, login.as_ref()) => {
                 Err(RuntimeError::NotFetched)
@@ -549,9 +571,17 @@ impl Runtime for DockerRuntime {
         self.with_space(container::unless_silent(&mut silence, self.load_pushed(tree, archive)).await).await
     }
 
+    async fn pull_for_lookup(&self, launch: &LaunchSpec) -> Result<(), RuntimeError> {
+        let image = &create::image_of(&launch.app)?.image;
+        self.images.pull_for_person(image, credentials::of_launch(launch, image)).await
+    }
+
     async fn pull_image(&self, name: &str) -> Result<(), RuntimeError> {
-        let progress: ProgressFn = std::sync::Arc::new(|_: &str| {});
-        self.images.pull_once(&images::with_tag(name), None, &progress).await
+        self.images.pull_for_person(name, None).await
+    }
+
+    async fn try_login(&self, registry: &str, login: RegistryLogin) -> transfer::LoginVerdict {
+        credentials::try_login(&self.exec_transport.version, registry, login).await
     }
 
     async fn find_images(&self, call: &transfer::ImageCall) -> Result<transfer::FoundImages, RuntimeError> {
@@ -689,6 +719,14 @@ impl Runtime for DockerRuntime {
 
     async fn image_health(&self, task: &TaskId) -> Result<Option<ImageHealth>, RuntimeError> {
         self.health_of_task(task).await
+    }
+
+    async fn paused_tasks(&self) -> Result<BTreeSet<TaskId>, RuntimeError> {
+        let ours = format!("{DATA_DIR_LABEL}={}", self.data_dir_id);
+        let filters = serde_json::json!({"label": [ours], "status": ["paused"]});
+        let paused =
+            self.exec_transport.version.list_matching(filters).await.map_err(errors::runtime_error)?;
+        Ok(paused.iter().filter_map(task_of).cold_collect())
     }
 
     async fn cgroup(&self, task: &TaskId) -> Result<Option<String>, RuntimeError> {

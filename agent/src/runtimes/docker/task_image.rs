@@ -7,6 +7,7 @@ use std::time::Duration;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use bollard::models::{Health, HealthStatusEnum, ImageInspect, MountPoint};
+use spec::task::agent_text;
 use spec::task::image::{ImageHashes, ImageHealth, ImagePin, TaskImage, repository};
 use transfer::{FoundImage, FoundImages, ImageCall};
 
@@ -59,7 +60,14 @@ impl DockerRuntime {
     /// Returns the state of the check that Docker runs in a task's container.
     pub(super) async fn health_of_task(&self, task: &TaskId) -> Result<Option<ImageHealth>, RuntimeError> {
         let container = self.exec_transport.version.inspect(&container_name(task)).await;
-        Ok(container.map_err(errors::container_error)?.state.and_then(|state| health(state.health?)))
+        let Some(state) = container.map_err(errors::container_error)?.state else { return Ok(None) };
+        if state.paused == Some(true) {
+            return Ok(Some(ImageHealth::Unhealthy(agent_text::PAUSED.to_owned())));
+        }
+        // After a pause Docker calls a container unhealthy until its next check, which must still be followed.
+        let is_resumed = state.running == Some(true)
+            && state.health.as_ref().is_some_and(|health| health.status == Some(HealthStatusEnum::UNHEALTHY));
+        Ok(state.health.and_then(health).or(is_resumed.then_some(ImageHealth::Healthy)))
     }
 
     /// Returns the launch with a name for its pushed or pinned image, if it has one.

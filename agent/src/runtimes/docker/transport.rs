@@ -138,6 +138,16 @@ impl ApiVersion {
         if response.status().is_success() { Ok(response) } else { Err(refusal(response).await?) }
     }
 
+    /// Sends a document, and ignores the body of a successful answer.
+    pub(super) async fn post_json(&self, path: &str, document: &impl serde::Serialize) -> Result<(), Error> {
+        let mut sender = self.open_connection().await?;
+        let request = Request::post(format!("{}{path}", self.prefix()));
+        let request = request.header(header::HOST, "docker").header(header::CONTENT_TYPE, "application/json");
+        let request = request.body(TransferBody::from(Bytes::from(serde_json::to_vec(document)?)))?;
+        let response = sender.send_request(request).await?;
+        if response.status().is_success() { Ok(()) } else { Err(refusal(response).await?) }
+    }
+
     /// Reads a resource as plain JSON, for answers that do not fit the models of `bollard`.
     pub(super) async fn get_json(&self, path: &str) -> Result<serde_json::Value, Error> {
         self.get_newest_json(&format!("{}{path}", self.prefix())).await
@@ -167,7 +177,14 @@ impl ApiVersion {
 
     /// Lists the containers with a label (`key=value`) in any state, also in those of Podman.
     pub(super) async fn list(&self, label: &str) -> Result<Vec<ContainerSummary>, Error> {
-        let filters = serde_json::json!({"label": [label]}).to_string();
+        self.list_matching(serde_json::json!({"label": [label]})).await
+    }
+
+    pub(super) async fn list_matching(
+        &self,
+        filters: serde_json::Value,
+    ) -> Result<Vec<ContainerSummary>, Error> {
+        let filters = filters.to_string();
         let filters = utf8_percent_encode(&filters, NON_ALPHANUMERIC);
         let path = format!("/containers/json?all=true&filters={filters}");
         let mut answer = self.get_json(&path).await?;

@@ -61,7 +61,7 @@ impl ConnectionProblem {
             None => "its log may say why, and --master names another master",
             Some(Self::Refused | Self::NoSocket) => {
                 "is it running? (to use an installed master on this machine, run with sudo, and `journalctl -u gantry-master` \
-                 says why it has stopped; `sudo clusterctl env` prints its address; `clusterctl dev` starts one to try things out; \
+                 says why it has stopped; `sudo $(command -v clusterctl) env` prints its address; `clusterctl dev` starts one to try things out; \
                  --master or CLUSTERCTL_MASTER name another)"
             }
             Some(Self::Unreachable) => {

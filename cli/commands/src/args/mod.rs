@@ -52,7 +52,7 @@ pub use array::ArrayArgs;
 pub use backups::{BackupsVerb, EnableBackupsArgs, RestoreBackupArgs};
 pub use ca::CaVerb;
 pub use copy::{CollectArgs, CopyEnd, CpArgs};
-pub use images::{ImageArgs, ImagesVerb};
+pub use images::{ImageArgs, ImagesVerb, LoginPlace};
 pub use jobs::JobsArgs;
 pub use logs::{LogSearchArgs, LogShippingVerb};
 pub use machine::{InitArgs, JoinArgs, MachineMasterArgs, RPC_PORT};

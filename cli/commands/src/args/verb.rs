@@ -111,7 +111,7 @@ pub enum Verb {
         #[command(subcommand)]
         verb: Option<BackupsVerb>,
     },
-    /// List, push or remove the images that the cluster stores.
+    /// Push images to the cluster, or give it logins for registries.
     #[command(after_help = "Example:\n  clusterctl images\n  clusterctl images push web:1.2")]
     Images {
         #[command(subcommand)]

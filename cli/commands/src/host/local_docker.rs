@@ -8,6 +8,8 @@ use blobs::{BlockHash, Scan};
 use serde_json::{Value, json};
 use spec::task::image::{pushed_name, repository};
 
+use super::image_archive;
+
 const NO_DOCKER: &str = "cannot run `docker`, which has the local images";
 
 /// The architectures of agents, for which an image with several platforms is searched.
@@ -61,9 +63,11 @@ impl LocalImage {
             .collect()
     }
 
-    /// Whether it is certain that it was neither pulled from a registry nor pushed to one.
-    pub fn has_no_digest(&self) -> bool {
-        self.texts("RepoDigests").next().is_none()
+    /// Whether it is certain that it was made here, and not pulled. The containerd store lists a digest even for such an image, but
+    /// since Docker 29 it also says what it has built.
+    pub fn is_local_build(&self) -> bool {
+        let has = |origin: &str| self.main["Identity"][origin].get(0).is_some();
+        self.texts("RepoDigests").next().is_none() || has("Build") && !has("Pull")
     }
 
     fn platforms(&self) -> impl Iterator<Item = &Value> {
@@ -82,7 +86,8 @@ impl LocalImage {
     pub fn is_in_registry(&self, name: &str) -> bool {
         let is_of_name =
             |reference: &str| pushed_name(repository(reference)) == pushed_name(repository(name));
-        self.main["Identity"]["Pull"].get(0).is_some()
+        let pulls = self.main["Identity"]["Pull"].as_array().into_iter().flatten();
+        pulls.filter_map(|pull| pull["Repository"].as_str()).any(is_of_name)
             || self
                 .texts("RepoDigests")
                 .any(|reference| is_of_name(reference) && !reference.ends_with(self.id()))
@@ -93,14 +98,24 @@ impl LocalImage {
     }
 
     /// Reads the image. It is saved by its id, so the archive has no tag that a load would set on an agent.
-    pub async fn save(&self) -> anyhow::Result<Scan> {
+    ///
+    /// The classic store loads only the platform that `manifest.json` names, which is this machine's. So of an image with several,
+    /// only that for the `architecture` of the agents is saved, if they have a common one.
+    pub async fn save(&self, architecture: Option<&str>) -> anyhow::Result<Scan> {
         let id = self.id().to_owned();
+        let is_variant = |name: &&str| self.variants.iter().any(|variant| variant["Architecture"] == *name);
+        let platform = architecture.filter(is_variant).map(|name| format!("--platform=linux/{name}"));
         system::tasks::spawn_blocking(move || {
             let no_room = "cannot buffer the image in the temporary directory (TMPDIR)";
             let spool = tempfile::tempfile().context(no_room)?;
             let mut docker = std::process::Command::new("docker");
             // Its errors go straight to the terminal.
-            docker.args(["image", "save", &id]).stdin(Stdio::null()).stdout(Stdio::piped());
+            docker
+                .args(["image", "save"])
+                .args(platform)
+                .arg(&id)
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped());
             let mut docker = docker.spawn().context(NO_DOCKER)?;
             let scanned = blobs::scan_tar(docker.stdout.take().context(NO_DOCKER)?, spool);
             let status = docker.wait()?;
@@ -109,6 +124,7 @@ impl LocalImage {
                 _ => anyhow::Error::new(error).context("cannot read the output of `docker image save`"),
             })?;
             ensure!(status.success(), "`docker image save` has failed");
+            image_archive::check_whole(&scan)?;
             Ok(scan)
         })
         .await?
@@ -187,6 +203,17 @@ mod tests {
             assert!(other[0] != first[0] && other[1] != first[1]);
         }
         assert_eq!(id("RootFS", json!({})), [None, None]);
+    }
+
+    #[test]
+    fn an_image_that_docker_29_has_built_is_local_although_it_has_a_digest() {
+        let is_local = |identity: Value| {
+            let main = json!({"Id": "sha256:aa", "RepoDigests": ["web@sha256:aa"], "Identity": identity});
+            LocalImage { main, variants: Vec::new() }.is_local_build()
+        };
+        assert!(is_local(json!({"Build": [{"Ref": "x"}]})));
+        assert!(!is_local(json!({"Build": [{"Ref": "x"}], "Pull": [{"Repository": "web"}]})));
+        assert!(!is_local(Value::Null));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 pub mod ended_by_signal;
 pub mod git;
 pub mod hidden_tokens;
+mod image_archive;
 pub mod local_docker;
 pub mod local_port;
 pub mod name_lookup;

@@ -138,7 +138,7 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Audit(_)
         | Verb::Agents { verb: None | Some(AgentsVerb::List), .. }
         | Verb::Masters { verb: None | Some(MastersVerb::List), .. }
-        | Verb::Images { verb: None | Some(ImagesVerb::List), .. }
+        | Verb::Images { verb: None | Some(ImagesVerb::List | ImagesVerb::Logins), .. }
         | Verb::Volumes { verb: None | Some(VolumesVerb::List), .. }
         | Verb::Policy { verb: None | Some(PolicyVerb::Show { .. }) }
         | Verb::Quota { verb: None | Some(QuotaVerb::List { .. }) }

@@ -8,6 +8,8 @@ use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
 use spec::task::image::ImageHashes;
+use spec::task::registry::RegistryLogin;
+use spec::wire::TaskSecret;
 
 use crate::store_calls::{StoreCall, StoreRequest};
 pub use peer::{PeerCall, Ticket};
@@ -24,6 +26,8 @@ pub enum AgentCall {
     KeepVolume(TaskPath, String),
     /// Answers with [`FoundImages`], as JSON.
     Image(Box<ImageCall>),
+    /// Has Docker try a login at a registry, and answers with a [`LoginVerdict`] as JSON. Since protocol 12.
+    TryLogin(String, Box<RegistryLogin>),
     /// Answers whether a path of the machine is a file or a directory with entries, as JSON. Since protocol 10.
     HasData(String),
     /// Stops, starts or signals the container of a task that restarts in place. Since protocol 10.
@@ -77,6 +81,20 @@ pub struct ImageCall {
     pub fetches: bool,
     /// The image that tasks run under its name now.
     pub pinned: Option<ImageHashes>,
+    /// The cluster's logins for it, decrypted. Since protocol 12.
+    #[serde(default)]
+    pub logins: Vec<TaskSecret>,
+}
+
+/// What a registry has said about a login.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LoginVerdict {
+    /// It is right.
+    Accepted,
+    /// It is wrong, in the words of Docker.
+    Rejected(String),
+    /// The registry has not said, for this reason.
+    Unknown(String),
 }
 
 /// What one machine has of the images in an [`ImageCall`].

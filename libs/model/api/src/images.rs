@@ -10,6 +10,30 @@ described_objects! {
         pub agent_platforms: Vec<AgentPlatform>,
     }
 
+    /// The logins that the cluster has for registries.
+    pub struct RegistryLoginList {
+        pub logins: Vec<RegistryLoginInfo>,
+    }
+
+    /// A login for a registry, without its password.
+    pub struct RegistryLoginInfo {
+        pub registry: String,
+        /// The group whose apps and jobs pull with it, unless a group further in has its own.
+        pub group: String,
+        /// Absent if this master cannot decrypt the login.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub username: Option<String>,
+        pub changed_at: Timestamp,
+    }
+
+    /// A login to save: `username` and `password`, or one of the tokens that Docker's `config.json` may have.
+    pub struct NewRegistryLogin {
+        pub username: String,
+        pub password: String,
+        pub identity_token: String,
+        pub registry_token: String,
+    }
+
     /// The agents that run the same kinds of images.
     pub struct AgentPlatform {
         /// CPU architectures as Docker names them, that of the processor first. Empty for agents or masters before 0.5.

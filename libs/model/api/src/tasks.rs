@@ -19,11 +19,14 @@ described_objects! {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub devices: Vec<String>,
         pub health_check_results: Vec<HealthResult>,
-        /// The host name of its agent.
+        /// Where clients reach it: the host name of its agent, or the address if the agent has `--advertise-ip`.
         pub host: String,
         pub id: String,
         pub ip_addresses: Vec<TaskAddress>,
         pub local_volumes: Vec<LocalVolume>,
+        /// Extension: the name of its machine, if `host` is not that.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub machine: Option<String>,
         /// Extension: the number of its instance, if the app is `indexed`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub index: Option<u32>,
@@ -170,5 +173,12 @@ described_objects! {
         /// With `scale`: the deployment that carries out the change.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub deployment_id: Option<String>,
+    }
+}
+
+impl TaskInfo {
+    /// Returns the name by which people know its machine.
+    pub fn machine_name(&self) -> &str {
+        self.machine.as_ref().unwrap_or(&self.host)
     }
 }

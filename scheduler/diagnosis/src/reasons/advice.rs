@@ -48,6 +48,10 @@ pub enum Advice {
     StartAgent,
     #[error("make an agent available again: `clusterctl agents` shows why each is unavailable")]
     RestoreAgent,
+    #[error(
+        "install and start Docker on an agent's machine, which the agent notices by itself, or run the command without an image"
+    )]
+    StartDocker,
     #[error("change the app's placement requirements, or add an agent that meets them")]
     ChangeRequirements,
     #[error(
@@ -84,7 +88,10 @@ pub enum Advice {
     FreePort,
     #[error("add an agent, ask for fewer instances, or for any port (`hostPort` 0, or no `requirePorts`)")]
     AnyPort,
-    #[error("start an agent with `--fixed-ports {0}`, or request another port")]
+    #[error(
+        "allow it on an agent: add `fixed-ports = {0}` to /etc/gantry/agent.conf, and run `systemctl restart gantry-agent`; without \
+         a service, pass `--fixed-ports {0}`. Or request another port"
+    )]
     AllowPort(u16),
     #[error("request another host port")]
     OtherHostPort,
@@ -103,6 +110,8 @@ pub enum Advice {
     MendMachines,
     #[error("{}", pull_advice(*.failure, .host))]
     MendPull { failure: PullFailure, host: String },
+    #[error("{}", login_advice(*.failure, .registry))]
+    LogIn { failure: PullFailure, registry: String },
     #[error(
         "build its image or program for the architecture of {host} (`docker build --platform`), or add a constraint for other \
          machines; a script needs `#!` in its first line"
@@ -116,6 +125,11 @@ pub enum Advice {
         SuggestedCommand::RunJob
     )]
     KeepRunning,
+    #[error(
+        "set `\"restartTogether\": true` in the scheduler, the servers and the workers, since ps-lite takes no replacement for one of \
+         them"
+    )]
+    RestartTogether,
     #[error("fix the app (see its recent failures)")]
     MendShownApp,
     #[error("fix the app: `clusterctl status {0}` shows its failures and their logs")]
@@ -221,19 +235,21 @@ fn maximum_flags(kinds: &[ResourceKind]) -> String {
     kinds.iter().map(|kind| [" --max-", kind.field(), " N"].concat()).collect()
 }
 
-fn pull_advice(failure: PullFailure, host: &str) -> String {
-    let login = "on each machine, as the user that runs the agent: `sudo docker login REGISTRY`";
+fn login_advice(failure: PullFailure, registry: &str) -> String {
+    let login = format!("give the cluster a login: `clusterctl images login {registry}`");
     match failure {
-        PullFailure::Login => {
-            format!("log in to the registry {login}; or correct the name of the image")
+        PullFailure::RateLimit => format!("wait until the registry takes pulls again, or {login}"),
+        PullFailure::Refused => {
+            format!("wait if the registry's message means a rate limit or an outage; otherwise {login}")
         }
-        PullFailure::RateLimit => {
-            format!("wait until the registry takes pulls again, or log in to it {login}")
-        }
+        _ => format!("correct the name of the image, or {login}"),
+    }
+}
+
+fn pull_advice(failure: PullFailure, host: &str) -> String {
+    match failure {
+        PullFailure::Login | PullFailure::RateLimit | PullFailure::Refused => login_advice(failure, "REGISTRY"),
         PullFailure::RegistryError => "fix the registry, or wait until it works again".to_owned(),
-        PullFailure::Refused => format!(
-            "wait if the registry's message means a rate limit or an outage; otherwise log in to it {login}"
-        ),
         PullFailure::Connection => format!(
             "let the machines reach the registry, which needs DNS and a network: `docker pull` on {host} shows whether they \
              do; or correct the name of the image"

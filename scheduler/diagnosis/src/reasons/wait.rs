@@ -115,6 +115,10 @@ pub enum WaitReason {
     AfterFailedPull { reason: Box<Self>, failure: FailureReason },
     #[error("the task has not passed the HEALTHCHECK of its image yet{}", after(": ", .cause))]
     ImageCheck { cause: Option<String>, fault: Option<CheckFault> },
+    #[error("the HEALTHCHECK of its image no longer passes{}", after(": ", .cause))]
+    ImageCheckLapsed { cause: Option<String> },
+    #[error("its container is paused: `docker unpause` on its machine lets it continue")]
+    ContainerPaused,
     #[error("no health check result yet (checks begin {0} s after the start)")]
     NoHealthResult(u32),
     /// The CLI of 0.3.0 tests the beginning of this text.

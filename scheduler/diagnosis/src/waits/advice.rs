@@ -7,6 +7,7 @@ use base::time::Timestamp;
 use planner::control::LAUNCH_TIMEOUT_MILLIS;
 use planner::placement::{AgentLack, PlacementReason, QueueReport};
 use spec::task::fault::{CheckFault, TaskFault};
+use spec::task::registry::registry_of;
 use spec::wire::TaskState;
 use state::agent_condition::ObservedConditions;
 use state::feasibility::{Reason, Requirements, counts_tasks, exceeds_agents};
@@ -16,6 +17,7 @@ use super::drains::closed_agent;
 use super::port_obstacles::{PortObstacle, is_port_kept, port_of_master};
 use super::quotas::for_obstacle;
 use super::room_holders::{app_to_scale_down, is_room_kept, old_tasks_advice};
+use super::task_inputs::restarts_apart_from_ps_lite;
 use super::wait::{QueueReports, Wait, WaitCause};
 use crate::reasons::{Advice, CancelAdvice, NamedAgent, SuggestedCommand};
 
@@ -64,7 +66,7 @@ pub(super) fn for_wait(
             let is_address_held = failure
                 .is_some_and(|failure| state.tasks_of(app).any(|task| failure.is_address_held_by(task)));
             let mend = failure
-                .and_then(|it| for_image(it).or_else(|| for_failed_container(it)))
+                .and_then(|it| for_image(state, it).or_else(|| for_failed_container(it)))
                 .unwrap_or(Advice::CorrectDefinition);
             return Some(match is_address_held {
                 true => Advice::Cancel(cancel),
@@ -135,6 +137,7 @@ pub(super) fn for_wait(
             for_known_failure(state, entry, failure).unwrap_or_else(|| {
                 let mend = match is_shown_with_app {
                     _ if failure.state == TaskState::Finished => Advice::KeepRunning,
+                    _ if restarts_apart_from_ps_lite(&entry.app) => Advice::RestartTogether,
                     true => Advice::MendShownApp,
                     false => Advice::MendApp(app.clone()),
                 };
@@ -180,15 +183,27 @@ fn for_known_failure(state: &State, entry: &AppEntry, failure: &TaskFailure) -> 
             let failed = containers.find(|it| Some(it.name) == failure.container.as_deref());
             Advice::RaiseMemory(failed.map_or(entry.app.mem, |it| it.definition().mem))
         }
-        _ => for_image(failure)?,
+        _ => for_image(state, failure)?,
     })
 }
 
-fn for_image(failed: &TaskFailure) -> Option<Advice> {
+fn for_image(state: &State, failed: &TaskFailure) -> Option<Advice> {
     if spec::task::agent_text::names_other_architecture(&failed.message) {
         return Some(Advice::OtherArchitecture { host: failed.host.clone() });
     }
-    Some(Advice::MendPull { failure: failed.failed_pull()?, host: failed.host.clone() })
+    let failure = failed.failed_pull()?;
+    Some(match registry_of_failed(state, failed).filter(|_| failure.may_need_login()) {
+        Some(registry) => Advice::LogIn { failure, registry },
+        None => Advice::MendPull { failure, host: failed.host.clone() },
+    })
+}
+
+fn registry_of_failed(state: &State, failed: &TaskFailure) -> Option<String> {
+    let entry = state.app_of(&failed.task)?;
+    let definition = entry.definition_at(failed.version).unwrap_or(&entry.app);
+    let mut containers = definition.template().containers();
+    let container = containers.find(|it| failed.container.as_deref().is_none_or(|name| name == it.name))?;
+    Some(registry_of(container.definition().image()?).to_owned())
 }
 
 fn for_failed_container(failed: &TaskFailure) -> Option<Advice> {
@@ -289,11 +304,9 @@ fn way_back(state: &State, entry: &AppEntry, now: Timestamp) -> Option<Advice> {
 /// Whether no agent can take a task of the app until a person changes something: none could even if no others ran, or another app
 /// keeps the port that the task needs. That is not known while further agents are expected to join.
 pub(super) fn is_infeasible(state: &State, entry: &AppEntry, report: &QueueReport, now: Timestamp) -> bool {
-    // Agents notice a runtime that is started later.
-    let lacks_property = || report.without_runtime == 0 && lacks_property(state, entry, report);
     // The report may still be that of an earlier version.
     let since = report.tried_since().max(entry.app.version);
-    (is_too_large(state, entry) || lacks_property() || is_port_kept(state, entry, report))
+    (is_too_large(state, entry) || lacks_property(state, entry, report) || is_port_kept(state, entry, report))
         && !may_join(state, since, now)
 }
 
@@ -344,6 +357,12 @@ fn lasting_failure<'s>(state: &'s State, wait: &Wait, now: Timestamp) -> Option<
     is_failing.then_some(last.as_ref())
 }
 
+/// Whether some agents would take a container of the app if they had Docker.
+fn lacks_only_docker(state: &State, app: &AppId, report: Option<&QueueReport>) -> bool {
+    let has_image = state.app(app).is_some_and(|entry| entry.app.image().is_some());
+    has_image && report.is_some_and(|report| report.without_runtime > 0)
+}
+
 /// Whether an agent holds capacity for work that is ahead in the queue.
 fn is_held_for_others(report: &QueueReport) -> bool {
     report.sample.iter().any(|unfit| match &unfit.detail {
@@ -370,6 +389,7 @@ fn room_advice(state: &State, app: &AppId, report: Option<&QueueReport>) -> Advi
     let advice = match reason {
         None if state.agents.is_empty() => Advice::StartAgent,
         None => Advice::RestoreAgent,
+        Some(Reason::UnfulfilledConstraint) if lacks_only_docker(state, app, report) => Advice::StartDocker,
         Some(Reason::UnfulfilledRole | Reason::UnfulfilledConstraint) => Advice::ChangeRequirements,
         Some(Reason::NoCorrespondingReservationFound) => Advice::RestoreData,
         Some(Reason::AgentMaintenance) => Advice::OpenAgents,

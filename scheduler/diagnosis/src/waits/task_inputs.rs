@@ -42,6 +42,11 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
          `clusterctl agents` lists the agents"
             .to_owned()
     });
+    // The other members then wait for ever, and none of them fails.
+    let is_replaced = || state.tasks_of(&entry.app.id).any(|task| task.id.incarnation > 1);
+    let apart = (restarts_apart_from_ps_lite(&entry.app) && is_replaced()).then(|| {
+        format!("a task was replaced, so the training may hang: {}", crate::reasons::Advice::RestartTogether)
+    });
     let claims = || state.volume_claims(&entry.app.id).chain(state.shared_claims(&entry.app));
     let failed_transfer = claims().find_map(|claim| claim.recent_failure(state.now));
     let failed_transfer = failed_transfer.map(|failure| format!("its volumes are unchanged. {failure}"));
@@ -56,6 +61,7 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
         .chain(failed_transfer)
         .chain(kept)
         .chain(nowhere)
+        .chain(apart)
         .chain(failing)
         .chain(anonymous)
         .chain(super::network::network_warning(state, &entry.app))
@@ -68,6 +74,11 @@ pub fn missing_secret(state: &State, entry: &AppEntry) -> Option<ProblemReason> 
     let mut names = entry.app.secrets.values().map(|secret| &secret.source);
     let name = names.find(|name| state.secret_for(entry.app.id.as_str(), name).is_none())?;
     Some(ProblemReason::MissingSecret(name.to_string()))
+}
+
+/// Whether an app is a member of a ps-lite training whose tasks are replaced one by one.
+pub(super) fn restarts_apart_from_ps_lite(app: &spec::App) -> bool {
+    app.env.contains_key("DMLC_ROLE") && !app.restart_together
 }
 
 #[cfg(test)]

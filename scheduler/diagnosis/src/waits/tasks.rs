@@ -243,7 +243,13 @@ fn unhealthy_since(task: &Task, now: Timestamp) -> Timestamp {
 }
 
 fn health_reason(task: &Task) -> WaitReason {
-    if task.image_check != ImageCheck::NotAwaited {
+    if task.image_check == ImageCheck::Lapsed {
+        return match task.image_check_failure() {
+            Some(agent_text::PAUSED) => WaitReason::ContainerPaused,
+            cause => WaitReason::ImageCheckLapsed { cause: cause.map(str::to_owned) },
+        };
+    }
+    if !task.image_check.is_healthy() {
         let cause = task.image_check_failure();
         return WaitReason::ImageCheck {
             cause: cause.map(str::to_owned),

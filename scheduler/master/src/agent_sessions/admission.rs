@@ -114,11 +114,15 @@ pub fn add_older_protocol(hello: &mut Hello) {
 /// Removes from an agent's description what masters of `level` could not read in the log. If there was anything, returns the level
 /// at which the agent has to register again.
 pub fn limit_to_level(hello: &mut Hello, level: FeatureLevel) -> Option<FeatureLevel> {
-    if level.since_0_6() {
+    if level.since_0_7() {
         return None;
     }
-    let latest = (std::mem::take(&mut hello.info.outside) != OutsideAccess::default())
-        .then_some(FeatureLevel::LEVEL_18);
+    let latest = std::mem::take(&mut hello.info.outside.is_name_unknown).then_some(FeatureLevel::LEVEL_19);
+    if level.since_0_6() {
+        return latest;
+    }
+    let has_outside = std::mem::take(&mut hello.info.outside) != OutsideAccess::default();
+    let latest = has_outside.then_some(FeatureLevel::LEVEL_18).or(latest);
     if level.since_0_5() {
         return latest;
     }
@@ -292,13 +296,14 @@ mod tests {
             (FeatureLevel::LEVEL_15, 1, "public", Some(FeatureLevel::LEVEL_17)),
             (FeatureLevel::LEVEL_16, 1, "public", Some(FeatureLevel::LEVEL_17)),
             (FeatureLevel::LEVEL_17, 1, "public", Some(FeatureLevel::LEVEL_18)),
-            (FeatureLevel::LEVEL_18, 1, "public", None),
+            (FeatureLevel::LEVEL_18, 1, "public", Some(FeatureLevel::LEVEL_19)),
+            (FeatureLevel::LEVEL_19, 1, "public", None),
         ] {
             let mut hello = hello_of(VERSION, "0.3.0");
             (hello.info.fixed_ports, hello.info.role) = (vec![(80, 80)], "public".to_owned());
             hello.info.devices = vec![gpu()];
             hello.info.architectures = vec!["amd64".to_owned()];
-            hello.info.outside.has_firewall = true;
+            (hello.info.outside.has_firewall, hello.info.outside.is_name_unknown) = (true, true);
             let awaited = limit_to_level(&mut hello, level);
             let info = hello.info;
             assert_eq!((awaited, info.fixed_ports.len(), info.role.as_str()), (expected, ports, role));

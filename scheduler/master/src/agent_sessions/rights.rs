@@ -1,6 +1,7 @@
 //! Adds to assignments what the tasks may do and the secrets that they get.
 
 use base::ids::AppId;
+use spec::app::App;
 use spec::wire::{Assignments, MasterMessage, TaskRights, TaskSecret};
 use state::limits::TASK_SECRETS_MAX;
 use state::{State, Task, secret_purpose};
@@ -23,7 +24,7 @@ pub fn add(state: &State, assignments: &mut Assignments) -> bool {
             .map(|task| rights(state, task))
             .filter(|rights| *rights != TaskRights::default())
             .map(Box::new);
-        let secrets = assignment.rights.iter().flat_map(|rights| &rights.secrets);
+        let secrets = assignment.rights.iter().flat_map(|rights| rights.secrets.iter().chain(&rights.logins));
         bytes += secrets.filter_map(|secret| secret.value.as_ref()).map(Vec::len).sum::<usize>();
         bytes += assignment
             .rights
@@ -42,6 +43,37 @@ pub fn add(state: &State, assignments: &mut Assignments) -> bool {
 pub fn policy_rights(state: &State, app: &AppId) -> Option<Box<TaskRights>> {
     let rights = TaskRights { policy: state.policy_of(app), ..TaskRights::default() };
     (rights != TaskRights::default()).then(|| Box::new(rights))
+}
+
+/// Returns the rights with which an agent pulls the images of an app before it has a task, with decrypted logins.
+pub(crate) fn pre_pull_rights(cluster: &MasterContext, app: &App) -> Option<Box<TaskRights>> {
+    let mut rights = policy_rights(&cluster.state(), &app.id).unwrap_or_default();
+    rights.logins = open_logins(cluster, app);
+    (*rights != TaskRights::default()).then_some(rights)
+}
+
+/// Returns the decrypted logins for the images of an app, which need not exist yet.
+pub fn open_logins(cluster: &MasterContext, app: &App) -> Vec<TaskSecret> {
+    let mut logins = logins(&cluster.state(), app.id.as_str(), app);
+    open_all(cluster, logins.iter_mut());
+    logins
+}
+
+/// Returns the encrypted logins for the images of a definition. `path` is that of its app or job.
+fn logins(state: &State, path: &str, definition: &App) -> Vec<TaskSecret> {
+    let mut logins = Vec::new();
+    if state.access.secrets.is_empty() {
+        return logins;
+    }
+    for container in definition.template().containers() {
+        let found = container.definition().image().and_then(|image| state.login_for(path, image));
+        if let Some((name, secret)) = found
+            && logins.iter().all(|login: &TaskSecret| login.name != **name)
+        {
+            logins.push(TaskSecret { name: name.to_string(), value: Some(secret.sealed.clone()) });
+        }
+    }
+    logins
 }
 
 fn rights(state: &State, task: &Task) -> TaskRights {
@@ -63,6 +95,7 @@ fn rights(state: &State, task: &Task) -> TaskRights {
         },
         policy,
         secrets: secrets.collect(),
+        logins: logins(state, &path, &task.app),
         user_group: needs_user.then(|| state.user_group_of(task)),
     }
 }
@@ -72,7 +105,15 @@ fn rights(state: &State, task: &Task) -> TaskRights {
 pub(super) fn open_secrets(cluster: &MasterContext, message: &mut MasterMessage) {
     let MasterMessage::Assignments(assignments) = message else { return };
     let rights = assignments.to_run.iter_mut().filter_map(|assignment| assignment.rights.as_mut());
-    let mut secrets = rights.flat_map(|rights| &mut rights.secrets).peekable();
+    let secrets = rights.flat_map(|rights| {
+        let TaskRights { secrets, logins, .. } = &mut **rights;
+        secrets.iter_mut().chain(logins)
+    });
+    open_all(cluster, secrets);
+}
+
+fn open_all<'a>(cluster: &MasterContext, secrets: impl Iterator<Item = &'a mut TaskSecret>) {
+    let mut secrets = secrets.peekable();
     let key = secrets.peek().and_then(|_| cluster.tls.cluster_key());
     for TaskSecret { name, value } in secrets {
         let purpose = secret_purpose(name.trim_start_matches('/'));

@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base::ids::AgentId;
+use state::agent_condition::AgentCondition;
 use state::feasibility::speaks;
+use state::{Agent, Presence};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use transfer::tunnel::Tunnel;
 use transfer::{AgentCall, TransferBody, TransferError, TransferResult};
 
@@ -15,6 +17,9 @@ use crate::context::{MasterContext, StreamSource};
 
 /// Time for an agent to get the request for a tunnel, and to connect.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time for which a request waits for agents to connect, and between two looks.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
+const RETURN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A firewall may forget a connection that is idle for longer. It is enough for the usual interval of mirrors.
 const IDLE_MAX: Duration = Duration::from_secs(75);
 /// The version of the agent protocol from which a tunnel takes further calls.
@@ -44,6 +49,27 @@ impl IdleTunnels {
 }
 
 impl MasterContext {
+    /// Waits briefly for agents that are about to connect, as after a start or an election: until one has a session, and the others
+    /// have one too or count as silent. A request that needs agents would otherwise fail for no lasting reason.
+    pub async fn wait_for_agents(&self) {
+        let have_returned = || {
+            let (state, conditions) = (self.state(), self.agent_conditions().borrow().clone());
+            let is_expected = |it: &Arc<AgentCondition>| it.is_disconnected && it.silent_since.is_none();
+            let is_there = |agent: &Arc<Agent>| {
+                agent.presence == Presence::NotLost
+                    && conditions.get(&agent.id).is_none_or(|it| !it.is_silent_or_disconnected())
+            };
+            state.agents.values().any(is_there) && !conditions.values().any(is_expected)
+        };
+        let waiting = async {
+            self.conditions_known(self.current_leadership().term).await;
+            while !have_returned() {
+                sleep(RETURN_CHECK_INTERVAL).await;
+            }
+        };
+        let _goes_on_with_those_there = timeout(RETURN_TIMEOUT, waiting).await;
+    }
+
     /// Like [`Self::call_agent`], with the agent's host name in errors.
     pub(crate) async fn call_naming(
         &self,

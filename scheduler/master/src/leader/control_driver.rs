@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::usage_feed::{USAGE_INTERVAL, UsageFeed};
-use crate::agent_sessions::rights::policy_rights;
+use crate::agent_sessions::rights::pre_pull_rights;
 use crate::context::{CommandError, MasterContext, StreamSource};
 
 /// Pause before a command is proposed again after the queue was full.
@@ -116,7 +116,7 @@ pub(crate) async fn pre_pull(
     let pinned = pin.and_then(|pin| pin.hashes.reference(request.app.image()?));
     let app =
         pinned.map_or_else(|| request.app.clone(), |image| Arc::new(request.app.with_fixed_image(image)));
-    let rights = policy_rights(&cluster.state(), &app.id);
+    let rights = pre_pull_rights(&cluster, &app);
     let source = StreamSource::PrePull(PrePull { stream: 0, app: JsonApp(app), rights });
     let answer = match cluster.open_task_stream(request.agent.clone(), source, None).await {
         // The stream carries no data: it ends, or yields an error.

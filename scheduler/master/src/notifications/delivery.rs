@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use diagnosis::alerts::one_line;
 use identity::{ClusterKey, http_client};
+use spec::primitives::cluster_label::cluster_name;
 use state::{AlertCommand, Channel, ChannelKind, Command};
 use system::clock::now;
 use url::Url;
@@ -120,8 +121,9 @@ async fn attempt(cluster: &MasterContext, channel: &Channel, message: &Message) 
     let state = cluster.state();
     let api_host = state.certificates.ingress.api_host.clone();
     let label = cluster.options.label.as_ref().map(|label| &*label.text);
-    let place = api_host.as_deref().or(state.masters.values().map(|master| &*master.info.name).min());
-    let unlabelled = format!("Gantry on {}", place.unwrap_or("an unnamed cluster"));
+    // A machine's name would mislead once that machine is dead.
+    let unlabelled =
+        format!("Gantry on {}", api_host.clone().unwrap_or_else(|| cluster_name(state.cluster_id)));
     drop(state);
     let envelope = Envelope {
         message,

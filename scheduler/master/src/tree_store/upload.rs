@@ -43,6 +43,7 @@ pub async fn offer_within(
     manifest: Bytes,
     token_group: &GroupId,
 ) -> TransferResult<OfferedTree> {
+    cluster.wait_for_agents().await;
     let (wanted, candidates, lenders) = {
         let (state, conditions) = (cluster.state(), cluster.observed_conditions());
         if !state.feature_level().since_0_4() {

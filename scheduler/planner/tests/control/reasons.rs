@@ -545,7 +545,7 @@ fn an_old_task_that_does_not_serve_ends_if_it_has_the_address_of_the_new_one() {
 fn a_port_that_no_agent_can_give_asks_for_a_person_before_long() {
     for (port, instances, expected) in [
         (31_000, 2, "add an agent, ask for fewer instances, or for any port"),
-        (80, 1, "start an agent with `--fixed-ports 80`"),
+        (80, 1, "allow it on an agent: add `fixed-ports = 80` to /etc/gantry/agent.conf"),
     ] {
         let mut cluster = TestCluster::new(1, 1);
         cluster.deploy(vec![with_port("sleep 1", port, instances, strategy(1.0, 1.0))]);
@@ -733,7 +733,10 @@ fn an_image_that_cannot_be_pulled_comes_with_what_its_registry_wants() {
     for (cause, expected) in [
         ("manifest unknown", "correct the name of the image, or push it"),
         (no_dns, "let the machines reach the registry"),
-        ("unauthorized: authentication required", "log in to the registry on each machine"),
+        (
+            "unauthorized: authentication required",
+            "correct the name of the image, or give the cluster a login",
+        ),
         (
             "toomanyrequests: You have reached your pull rate limit",
             "wait until the registry takes pulls again",

@@ -264,6 +264,8 @@ mod tests {
             ("/v1/image-lookups/shop/web", View, Deploy, APP, APP),
         ("/v1/images", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/images/shop/web:1", View, Deploy, VISIBLE, VISIBLE),
+        ("/v1/registry-logins", Deploy, Deploy, VISIBLE, VISIBLE),
+        ("/v1/registry-logins/ghcr.io", Deploy, Deploy, VISIBLE, VISIBLE),
         ("/v1/secrets", Deploy, Deploy, VISIBLE, VISIBLE),
         ("/v1/secrets/shop/key", Deploy, Deploy, VISIBLE, VISIBLE),
         ("/v1/channels", View, Admin, VISIBLE, CLUSTER),

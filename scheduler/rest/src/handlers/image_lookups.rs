@@ -4,11 +4,15 @@ use api::ResolvedImage;
 use base::ids::AgentId;
 use base::time::Timestamp;
 use futures_util::future::join_all;
+use master::agent_sessions::rights::open_logins;
 use serde_json::{Value, json};
 use spec::app::{self, App};
+use spec::task::agent_text;
+use spec::task::fault::TaskFault;
+use spec::task::registry::registry_of;
 use state::Presence;
 use state::feasibility::{Requirement, speaks};
-use transfer::{AgentCall, FoundImage, FoundImages, ImageCall, TransferBody, TransferResult};
+use transfer::{AgentCall, FoundImage, FoundImages, ImageCall, TransferBody, TransferError, TransferResult};
 
 use crate::context::ApiContext;
 use crate::requests::request::ApiRequest;
@@ -48,11 +52,14 @@ pub(crate) async fn resolve(api: &ApiContext, request: &ApiRequest, id: &str) ->
     let pin = current.as_ref().and_then(|current| state.pinned_image_of(current));
     drop(state);
 
+    api.cluster.unrestricted().wait_for_agents().await;
     let agents = agents_for(api, &app);
     if agents.is_empty() {
         return Err(ApiError::conflict("No agent of release 0.5 or later with Docker is connected"));
     }
-    let call = ImageCall { app, fetches: false, pinned: pin.as_ref().map(|pin| pin.hashes.clone()) };
+    let logins = open_logins(api.cluster.unrestricted(), &app);
+    let pinned = pin.as_ref().map(|pin| pin.hashes.clone());
+    let call = ImageCall { app, fetches: false, pinned, logins: Vec::new() };
     let answers = ask(api, agents, call.clone()).await?;
     let found: Vec<FoundImages> = answers.iter().map(|(_, found)| found.clone()).collect();
     let mut image = choose(&found, pin.as_ref().map(|pin| pin.resolved_at)).cloned();
@@ -61,7 +68,9 @@ pub(crate) async fn resolve(api: &ApiContext, request: &ApiRequest, id: &str) ->
         let pulling =
             answers.into_iter().enumerate().filter(|(rank, (_, found))| *rank == 0 || found.tagged.is_some());
         let agents = pulling.map(|(_, (agent, _))| agent).collect();
-        let pulled = ask(api, agents, ImageCall { fetches: true, ..call }).await?;
+        let has_login = !logins.is_empty();
+        let pulled = ask(api, agents, ImageCall { fetches: true, logins, ..call }).await;
+        let pulled = pulled.map_err(|error| with_login_advice(error, name, has_login))?;
         image = pulled.into_iter().find_map(|(_, found)| found.tagged);
     }
     let image = image.ok_or_else(|| ApiError::not_found(format!("No agent has the image {name}")))?;
@@ -75,6 +84,22 @@ pub(crate) async fn resolve(api: &ApiContext, request: &ApiRequest, id: &str) ->
         created_at: image.created_at,
         volumes: image.volumes,
     }))
+}
+
+/// Adds to a failed pull how the cluster gets a login. A `docker login` on the client's machine does nothing for the agents.
+fn with_login_advice(error: TransferError, image: &str, has_login: bool) -> TransferError {
+    let TransferError::Refused(reason) = error else { return error };
+    let fault = agent_text::task_fault(&reason);
+    if !matches!(fault, Some(TaskFault::Pull(failure)) if failure.may_need_login()) {
+        return TransferError::Refused(reason);
+    }
+    let command = format!("`clusterctl images login {}`", registry_of(image));
+    TransferError::Refused(match has_login {
+        true => format!("{reason}. The agents pull with the cluster's login, which {command} replaces"),
+        false => {
+            format!("{reason}. If the image is private, the agents need a login, which {command} gives them")
+        }
+    })
 }
 
 /// Returns the agents that may run the app, or if there are none, any with Docker.

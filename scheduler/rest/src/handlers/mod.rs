@@ -31,6 +31,7 @@ pub(crate) mod path_lookups;
 pub(crate) mod pods;
 pub(crate) mod queue;
 pub(crate) mod quotas;
+pub(crate) mod registry_logins;
 pub(crate) mod rejections;
 pub(crate) mod release_change;
 pub(crate) mod releases;

@@ -27,6 +27,7 @@ pub(crate) async fn find(api: &ApiContext, request: &ApiRequest, id: &str) -> Ap
         return Err(ApiError::forbidden(format!("The policy of {id} does not allow the host path {path}")));
     }
     let cluster = api.cluster.unrestricted();
+    cluster.wait_for_agents().await;
     let conditions = cluster.agent_conditions().borrow().clone();
     let state = cluster.state();
     let able = state.agents.values().filter(|agent| {

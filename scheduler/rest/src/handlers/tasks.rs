@@ -143,7 +143,7 @@ pub(crate) async fn kill_of_app(api: &ApiContext, request: &ApiRequest, path: &s
     let tasks_to_kill = |state: &State| {
         let entry = shown_app(request, state, path)?;
         let tasks = state.tasks_of(&entry.app.id);
-        let chosen = tasks.filter(|task| on_host.is_none_or(|host| host == host_of(state, task)));
+        let chosen = tasks.filter(|task| on_host.is_none_or(|host| is_on(state, task, host)));
         Ok((vec![entry.app.id.clone()], chosen.cloned().collect()))
     };
     if options.scale {
@@ -297,8 +297,10 @@ fn has_instances(state: &State, app: &App) -> bool {
         || state.volume_claims(&app.id).next().is_some()
 }
 
-fn host_of<'s>(state: &'s State, task: &'s Task) -> &'s str {
-    agent_hostname(state.agents.get(&task.agent).map(AsRef::as_ref), &task.agent)
+/// Whether a task has this `host`, or its machine this name.
+fn is_on(state: &State, task: &Task, host: &str) -> bool {
+    let agent = state.agents.get(&task.agent).map(AsRef::as_ref);
+    host == agent_hostname(agent, &task.agent) || host == lookup::task_host(agent, &task.agent)
 }
 
 fn task_list(state: &State, tasks: &[Arc<Task>], request: &ApiRequest) -> TaskList {

@@ -26,7 +26,7 @@ use views::json::shares::eviction_info;
 use views::json::task::{
     condition_name, container_report, container_state, ip_addresses, mesos_state, state_names,
 };
-use views::lookup::agent_hostname;
+use views::lookup::task_host;
 use views::request::embed::FieldSet;
 
 /// Start of each list of apps in a deployment plan. No string in JSON contains it, because quotation marks are escaped there.
@@ -441,7 +441,7 @@ impl EventBuilder<'_> {
     }
 
     fn host(&self, id: &AgentId) -> String {
-        agent_hostname(self.agent(id), id).to_owned()
+        task_host(self.agent(id), id)
     }
 }
 

@@ -196,6 +196,7 @@ const HELP: &[(&str, &str)] = &[
     ("gantry_raft_applied_index", "Index of the last log entry that this master has applied."),
     ("gantry_raft_entries_behind", "Log entries that a master lacks."),
     ("gantry_raft_term", "Term of the replicated log."),
+    ("gantry_registry_logins", "Logins with which agents pull private images."),
     ("gantry_route_certificate_days_left", "Whole days until the certificate of a route's host expires."),
     (
         "gantry_route_certificate_failing",

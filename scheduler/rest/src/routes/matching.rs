@@ -56,6 +56,7 @@ const PATH_PARAMETERS: &[PathParameter] = &[
     PathParameter("runId", One, "The id of a run.", "20200101120000ab1c2"),
     PathParameter("treeId", One, "The hash of a tree's manifest.", "0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e"),
     PathParameter("imageName", Relative(1), "The name of an image. Slashes may stand as they are.", "shop/web"),
+    PathParameter("registry", One, "The host of a registry, with its port if it has one.", "ghcr.io"),
     PathParameter("file", One, "The name of a file.", "ui.css"),
     PathParameter("rest", Relative(0), "The rest of the path.", "a/b"),
 ];

@@ -6,6 +6,11 @@ use spec::validation::field::FieldKind::{Choice, Flag, Integer, Text};
 pub(super) const FORCE: Field = Field("force", Flag, "Cancels other deployments of the same apps.");
 pub(super) const TREE_GROUP: Field =
     Field("group", Text, "The group whose apps and jobs may use the tree; at most that of the access token.");
+pub(super) const LOGIN_GROUP: Field = Field(
+    "group",
+    Text,
+    "The group whose apps and jobs pull with the login; by default that of the access token.",
+);
 pub(super) const HOLDER: Field =
     Field("holder", Text, "One of the `holders` that the manifest was answered with. Repeat it for each.");
 pub(super) const PARTIAL: Field =

@@ -178,6 +178,7 @@ impl Command {
             | Command::MarkAgentLost { .. }
             | Command::ForgetAgent { .. }
             | Command::Report { .. } => FeatureLevel::ONE_MASTER,
+            Command::RegisterAgent { info, .. } if info.outside.is_name_unknown => FeatureLevel::LEVEL_19,
             Command::Group(GroupCommand::CountDown { .. } | GroupCommand::SetLifetime { .. }) => {
                 FeatureLevel::LEVEL_17
             }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use spec::app::App;
+use spec::task::registry::registry_of_secret;
 use state::{RoutingScope, SecretRecord, State, definitions_of};
 
 use crate::context::PageContext;
@@ -25,7 +26,8 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     if let Some(reason) = context.principal.refusal("GET", "/v1/secrets") {
         return Page::refused("Secrets", &reason);
     }
-    let secrets: Vec<_> = context.state.access.secrets.iter().collect();
+    let (logins, secrets): (Vec<_>, Vec<_>) =
+        context.state.access.secrets.iter().partition(|(name, _)| registry_of_secret(name).is_some());
     let (shown, users) = (list_page(&secrets, "/ui/secrets", context.query), users(context.state));
     let effect = "Saves a secret, or replaces the one with this name. With the prefix shop/, only apps and jobs in /shop can use it.";
     let command = "clusterctl secrets put {name}".to_owned();
@@ -50,6 +52,13 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             }
         }
         (shown.links)
+        @if !logins.is_empty() {
+            section data-key="logins" {
+                h2 { "Logins for registries" }
+                @let rows = logins.iter().filter_map(|(name, secret)| login_row(context, name, secret));
+                (table(&[Text("Registry"), Text("Group"), Text("Changed"), Text("Actions")], rows))
+            }
+        }
     };
     Page::new("Secrets", "app: job:", content)
 }
@@ -105,6 +114,27 @@ fn row(
         actions(context.principal, &[change.with(value()), removal]),
     ];
     TableRow { key: name.to_owned(), cells }
+}
+
+fn login_row(context: &PageContext<'_>, name: &str, secret: &SecretRecord) -> Option<TableRow> {
+    let (registry, group) = (registry_of_secret(name)?, state::secret_group(name)?);
+    let effect =
+        "Running tasks stay, but agents can no longer pull private images from this registry for the group.";
+    let removal = Action::removal(
+        "Remove",
+        effect,
+        format!("/v1/secrets/{name}"),
+        "clusterctl secrets remove",
+        name,
+        false,
+    );
+    let cells = vec![
+        html! { (registry) },
+        html! { (group) },
+        html! { (age(secret.changed_at, context.now)) " ago" },
+        actions(context.principal, &[removal]),
+    ];
+    Some(TableRow { key: name.to_owned(), cells })
 }
 
 fn user_links(users: &SecretUsers) -> Markup {

@@ -16,7 +16,7 @@ use state::{AppEntry, Condition, Goal, State, Task, TaskFailure};
 use super::task::{
     condition_name, container_report, container_state, ip_addresses, local_volumes, state_names,
 };
-use crate::lookup::agent_hostname;
+use crate::lookup::task_host;
 use crate::request::embed::FieldSet;
 
 const STABLE: &str = "STABLE";
@@ -214,7 +214,7 @@ fn pod_failure(entry: &AppEntry, failure: &TaskFailure) -> PodFailure {
 
 fn instance_agent(state: &State, task: &Task) -> InstanceAgent {
     let agent = state.agents.get(&task.agent).map(AsRef::as_ref);
-    let host = agent_hostname(agent, &task.agent).to_owned();
+    let host = task_host(agent, &task.agent);
     let attribute = |name: &str| agent?.info.attributes.get(name).cloned();
     InstanceAgent {
         host,

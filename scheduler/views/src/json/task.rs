@@ -10,7 +10,7 @@ use state::agent_condition::ObservedConditions;
 use state::{Agent, Condition, State, Task};
 
 use super::texts;
-use crate::lookup::agent_hostname;
+use crate::lookup::task_host;
 use crate::request::embed::FieldSet;
 
 /// Describes a task without service ports. With `conditions` it has the silence of its agent, and its reason has what the agent
@@ -31,6 +31,7 @@ pub fn task_info(
             None => reason.to_string(),
         })
     };
+    let machine = || Some(agent.filter(|agent| agent.info.outside.is_name_unknown)?.info.hostname.clone());
     let active = task.condition != Condition::UnreachableInactive;
     TaskInfo {
         agent_silent_seconds: fields.extension(|| conditions?.silent_seconds(&task.agent)).flatten(),
@@ -38,10 +39,11 @@ pub fn task_info(
         containers: fields.extension(|| container_states(task)).unwrap_or_default(),
         devices: fields.extension(|| texts(task.devices.iter())).unwrap_or_default(),
         health_check_results: task.health.iter().map(|report| health(task, report)).collect(),
-        host: agent_hostname(agent, &task.agent).to_owned(),
+        host: task_host(agent, &task.agent),
         id: task.id.to_string(),
         ip_addresses: ip_addresses(task, agent),
         local_volumes: local_volumes(task),
+        machine: fields.extension(machine).flatten(),
         index: fields.extension(|| Some(task.identity.as_ref()?.index)).flatten(),
         outdated: fields.extension(is_outdated),
         ports: if active { task.host_ports.to_vec() } else { Vec::new() },

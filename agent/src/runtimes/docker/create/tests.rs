@@ -49,6 +49,7 @@ pub(crate) fn launch(fields: Value) -> LaunchSpec {
         agent: AgentId::new("x-S0"),
         sandbox: "/data/sandboxes/x".into(),
         volumes: "/data/volumes/x".into(),
+        login: None,
         resolvers: Resolvers {
             host: "127.0.0.2".parse().ok(),
             bridge: "172.17.0.1".parse().ok(),

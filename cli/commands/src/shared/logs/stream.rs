@@ -283,8 +283,10 @@ impl<'a> LogPrinter<'a> {
                     self.add_lines(place, &[&line[..], b"\n"].concat());
                 }
                 let name = self.name(&self.logs[place].announced);
-                self.note(format!("{name}: a part of {file} is missing here, because the log was rotated"))
-                    .await?;
+                self.note(format!(
+                    "{name}: a part of {file} is missing here, because the log was rotated or damaged"
+                ))
+                .await?;
             }
             StreamFrame::Log(LogFrame::End) => self.end(place, None).await?,
             StreamFrame::Missing(reason) => self.end(place, Some(reason)).await?,

@@ -166,7 +166,8 @@ pub async fn upload(
     group: &GroupId,
 ) -> anyhow::Result<ReleasedImage> {
     terminal::print_error(&format!("reading {name} from Docker"));
-    let stored = super::upload(master, group, Arc::new(image.save().await?), name).await?;
+    let archive = image.save(architecture_of_agents(master).await.as_deref()).await?;
+    let stored = super::upload(master, group, Arc::new(archive), name).await?;
     Ok(ReleasedImage {
         name: name.to_owned(),
         group: stored.group,

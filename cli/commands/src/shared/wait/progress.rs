@@ -1,6 +1,6 @@
 //! Shows how far a deployment is: a progress bar for each app on a terminal, lines elsewhere.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use api::{DeploymentInfo, ListedApp, WaitInfo};
@@ -28,6 +28,8 @@ pub struct ProgressBars {
     all: MultiProgress,
     bars: BTreeMap<String, ProgressBar>,
     last: BTreeMap<String, String>,
+    /// Each app with the lines about pulls that were printed for it. Every new task would repeat them.
+    told_pulls: BTreeSet<(String, String)>,
     /// Apps without instances, as of the last poll.
     suspended: Vec<String>,
     terminal: bool,
@@ -61,7 +63,18 @@ impl ProgressBars {
         let printed_at = Instant::now();
         let (last, suspended, deadline) = (BTreeMap::new(), Vec::new(), printed_at + timeout);
         let has_failed_check = false;
-        Self { all, bars, last, suspended, terminal, text_column, printed_at, deadline, has_failed_check }
+        Self {
+            all,
+            bars,
+            last,
+            told_pulls: BTreeSet::new(),
+            suspended,
+            terminal,
+            text_column,
+            printed_at,
+            deadline,
+            has_failed_check,
+        }
     }
 
     /// Removes the bars, and says how suspended apps are started.
@@ -82,8 +95,9 @@ impl DeploymentView for ProgressBars {
                 Some(app) => status.wait_reason(id).or_else(|| proof_reason(app)),
                 None => status.removal_reason(id),
             };
-            let waits =
-                waits.as_deref().map(|reason| if self.terminal { reason } else { without_counts(reason) });
+            let waits = waits.as_deref().map(|reason| {
+                if self.terminal { reason } else { without_pull_details(without_counts(reason)) }
+            });
             let line = status_line(app.as_ref(), waits);
             // It changes all the time, so it is no reason for another line.
             let standing =
@@ -97,6 +111,11 @@ impl DeploymentView for ProgressBars {
                     terminal::printable(&timed_line(&with_standing(&line, standing, now), bar.elapsed()));
                 bar.set_message(terminal::broken_for_stderr(&line, self.text_column));
             } else if self.last.get(id) != Some(&line) {
+                if waits.is_some_and(|reason| reason.contains("pull"))
+                    && !self.told_pulls.insert((id.clone(), line.clone()))
+                {
+                    continue;
+                }
                 let last = self.last.get(id).map_or("", String::as_str);
                 terminal::print_error(&format!(
                     "{id}: {}",
@@ -136,6 +155,12 @@ fn suspended_line(apps: &[String]) -> Option<String> {
         count => format!("and {} more have", count - 1),
     };
     Some(format!("{first} {have} no instances; to start one: clusterctl scale {first} 1"))
+}
+
+/// Ends a reason after the name of an image that cannot be pulled. The result of the wait has Docker's words, and the advice.
+fn without_pull_details(reason: &str) -> &str {
+    let end = reason.find("cannot pull image ").and_then(|start| Some(start + reason[start..].find(": ")?));
+    &reason[..end.unwrap_or(reason.len())]
 }
 
 /// Returns the new part of a line. What a person has to do may follow some time after the reason, which can be long.
@@ -278,6 +303,17 @@ mod tests {
                 "upgradeStrategy": strategy});
             assert_eq!(proof_reason(&app).as_deref(), expected, "{app:?}");
         }
+    }
+
+    #[test]
+    fn a_failed_pull_is_only_named_while_the_wait_goes_on() {
+        let short = "restart back-off after a failure: cannot pull image r:5000/web:1";
+        assert_eq!(
+            without_pull_details(&format!("{short}: manifest unknown; to do: correct the name")),
+            short
+        );
+        let retry = "pulling the image web:1 again: connection refused";
+        assert_eq!(without_pull_details(retry), retry);
     }
 
     #[test]

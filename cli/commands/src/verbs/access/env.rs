@@ -69,7 +69,7 @@ async fn direct_url(master: &MasterClient, own: &MasterAddress, has_tls: bool) -
     }
     bail!(
         "other programs on this machine cannot reach the API at {}: log in to a master's machine, and run \
-         `eval \"$(sudo clusterctl env)\"` there",
+         `eval \"$(sudo $(command -v clusterctl) env)\"` there",
         addresses.join(", ")
     )
 }

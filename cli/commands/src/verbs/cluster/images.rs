@@ -7,6 +7,7 @@ use client::{MasterClient, Method};
 use indicatif::HumanBytes;
 use spec::task::image::{is_pushable, pushed_name};
 
+use super::registry_logins;
 use crate::args::{ImageArgs, ImagesVerb, Output};
 use crate::host::local_docker;
 use crate::output::table::{age, print_done, table};
@@ -39,6 +40,11 @@ pub async fn run(master: &MasterClient, output: Output, verb: ImagesVerb) -> any
             }
             print_done(output, &format!("{name} is pushed for the apps and jobs in {group}"))
         }
+        ImagesVerb::Login { place, username, .. } => {
+            registry_logins::log_in(master, output, &place, username).await
+        }
+        ImagesVerb::Logins => registry_logins::list(master, output).await?.print(),
+        ImagesVerb::Logout(place) => registry_logins::log_out(master, output, &place).await,
         ImagesVerb::Remove(args) => {
             let (name, group) = checked(&args)?;
             master.execute(Method::DELETE, &format!("{PATH}/{name}?group={group}"), None).await?;

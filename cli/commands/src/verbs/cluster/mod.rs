@@ -14,5 +14,6 @@ pub mod notify;
 pub mod quotas;
 pub mod rebalance;
 pub mod reboot;
+mod registry_logins;
 mod volume_copies;
 pub mod volumes;

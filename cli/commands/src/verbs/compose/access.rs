@@ -58,7 +58,11 @@ pub async fn top(master: &MasterClient, options: &Options, names: &[String]) -> 
     for service in services::read(master, options, names).await?.1 {
         for (task, number) in containers(&service).into_iter().zip(1..) {
             if state_of(task) == DockerState::Running {
-                terminal::print(&format!("{}-{number} on {}", service.definition.name(), task.host));
+                terminal::print(&format!(
+                    "{}-{number} on {}",
+                    service.definition.name(),
+                    task.machine_name()
+                ));
                 Session::open(master, &task.id, &[], Streams::default(), &listing).await?.run().await?;
             }
         }

@@ -148,7 +148,7 @@ fn state<'r>(app: &Value, mut routes: impl Iterator<Item = &'r RouteInfo>, now: 
     let maintenance = routes.find_map(maintenance_note).map(|_| paint(YELLOW, "under maintenance"));
     let primary = tasks.iter().filter(|task| task.primary.is_some()).max_by_key(|task| task.primary);
     let primary = primary.map(|task| match task.primary {
-        Some(true) => format!("primary on {}", task.host),
+        Some(true) => format!("primary on {}", task.machine_name()),
         _ => paint(RED, "no primary"),
     });
     running.into_iter().chain(others).chain(primary).chain(maintenance).collect::<Vec<_>>().join(", ")

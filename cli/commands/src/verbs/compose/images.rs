@@ -204,13 +204,18 @@ async fn origin_of(
             .as_ref()
             .is_some_and(|present| !present.everywhere && present.created_at == local.created_at())
     };
-    if let Some(image) = local.take_if(|image| image.has_no_digest() && (is_newer_here || is_lacking(image)))
+    if let Some(image) = local.take_if(|image| image.is_local_build() && (is_newer_here || is_lacking(image)))
     {
         return Ok(Origin::Local(image));
     }
     let may_pull = !options.plan && policy != "never";
     let pulled = match &present {
         Some(present) if !may_pull || policy != "always" && !is_newer_here => {
+            if local.is_some_and(|local| local.is_local_build() && local.created_at() < present.created_at) {
+                local::warn(&format!(
+                    "the cluster's {name} is newer than the local build, which --push sends"
+                ));
+            }
             return Ok(Origin::Cluster(present.clone()));
         }
         None if options.plan => return Ok(Origin::Unknown),
@@ -222,6 +227,10 @@ async fn origin_of(
         _ => pull_image(master, app).await,
     };
     match (pulled, local, present) {
+        // Docker doesn't always know where an image came from. Compose would run this one.
+        (Ok(image), Some(local), _) if is_later_build(&local, &image) && !local.is_in_registry(name) => {
+            Ok(Origin::Local(local))
+        }
         (Ok(image), ..) => Ok(Origin::Cluster(image)),
         (Err(ClientError::Refused(_)), Some(local), _) if !local.is_in_registry(name) => {
             Ok(Origin::Local(local))
@@ -239,6 +248,11 @@ async fn origin_of(
         (Err(error), Some(_), None) => bail!("{error}; --push sends the local one"),
         (Err(error), ..) => Err(error.into()),
     }
+}
+
+/// Whether a local image is newer than the one from the registry, and not just its variant for another platform.
+fn is_later_build(local: &LocalImage, pulled: &ResolvedImage) -> bool {
+    local.created_at() > pulled.created_at && pulled.pin.as_ref().is_none_or(|pin| !pin.ends_with(local.id()))
 }
 
 /// Whether an app was given another build after this one was pushed.

@@ -67,7 +67,7 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
             short_task(&task.id),
             state(shown, task.outdated == Some(true), task.agent_silent_seconds) + role(task.primary),
             health(task),
-            task.host.to_string(),
+            task.machine_name().to_owned(),
             ports(&task.ports),
             age(task.staged_at, now),
         ]);

@@ -38,7 +38,7 @@ pub(super) fn misleading_fields<'a>(
     let Some(app) = unchecked_definition(document, current()) else { return found };
     let without_effect = if app.is_host_mode() { mappings_without_effect(document) } else { Vec::new() };
     found.extend(match without_effect.is_empty() {
-        true => misleading_ports(&app, document),
+        true => misleading_ports(&app),
         false => without_effect,
     });
     found.extend(user_of_container(&app));
@@ -49,7 +49,7 @@ pub(super) fn misleading_fields<'a>(
 pub(super) fn misleading_parts(app: &App) -> Vec<Violation> {
     let document = serde_json::to_value(app).unwrap_or_default();
     let mut found = lost_data(&document);
-    found.extend(misleading_ports(app, &document));
+    found.extend(misleading_ports(app));
     found.extend(user_of_container(app));
     found
 }
@@ -139,7 +139,7 @@ fn mappings_without_effect(document: &Value) -> Vec<Violation> {
 }
 
 /// Returns the parts of a definition that lead to ports where its program probably does not listen.
-fn misleading_ports(app: &App, document: &Value) -> Vec<Violation> {
+fn misleading_ports(app: &App) -> Vec<Violation> {
     let is_bridged = app.networks.iter().any(|network| network.mode == NetworkMode::Bridge);
     let mut found = if is_bridged { checks_of_other_ports(app) } else { Vec::new() };
     let message = if is_bridged {
@@ -147,13 +147,8 @@ fn misleading_ports(app: &App, document: &Value) -> Vec<Violation> {
          container, such as 80, add \"portMappings\": [{\"containerPort\": 80}] to \"container\". If it needs no port, add \
          \"portMappings\": [] there".to_owned()
     } else {
-        let (bridge, without_ports) = (way_to_bridge(document), leaving_out(document, &["ports"]));
-        format!(
-            "uses the network of its machine, so its program has to listen on $PORT0. To publish a port of the container, such \
-             as 80, {bridge} and add \"portMappings\": [{{\"containerPort\": 80}}] to \"container\". To have port 80 of the \
-             machine, set \"portDefinitions\": [{{\"port\": 80}}] and \"requirePorts\": true in the app{without_ports}. If it \
-             needs no port, set \"portDefinitions\": []"
-        )
+        "uses the network of its machine, so its program has to listen on $PORT0. For other ports, or none, see /docs/networking"
+            .to_owned()
     };
     if (is_bridged || app.is_host_mode()) && app.has_image_with_unused_port() {
         found.push(Violation::new("/container", message));
@@ -313,16 +308,10 @@ mod tests {
     fn advice_about_the_bridge_fits_the_way_a_document_names_its_network() {
         let docker = |network: &str| json!({"image": "x", "network": network});
         let mappings = json!([{"containerPort": 80}]);
-        for container in
-            [json!({"docker": docker("HOST")}), json!({"docker": docker("HOST"), "portMappings": mappings})]
-        {
-            let found = misleading_fields(&json!({"id": "/web", "container": container}), || None);
-            let message = &found[0].message;
-            assert!(
-                message.contains(r#"set "network": "BRIDGE""#) && !message.contains("networks"),
-                "{message}"
-            );
-        }
+        let container = json!({"docker": docker("HOST"), "portMappings": mappings});
+        let found = misleading_fields(&json!({"id": "/web", "container": container}), || None);
+        let message = &found[0].message;
+        assert!(message.contains(r#"set "network": "BRIDGE""#) && !message.contains("networks"), "{message}");
         let followed =
             json!({"id": "/web", "container": {"docker": docker("BRIDGE"), "portMappings": mappings}});
         crate::app::create_from_update(&followed, &Features::default()).unwrap();

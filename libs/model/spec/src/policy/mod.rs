@@ -758,6 +758,12 @@ fn is_listed(list: &[String], text: &str) -> bool {
     })
 }
 
+/// Returns the path whose policy advice changes for an app: its group, or the app's own path if that group is the whole cluster.
+pub fn group_to_grant(app: &AppId) -> GroupId {
+    let group = GroupId::of_app(app);
+    if group.is_root() { GroupId::with_path_of(app) } else { group }
+}
+
 /// The violations of a definition.
 struct PolicyViolations<'a> {
     app: &'a AppId,
@@ -767,7 +773,7 @@ struct PolicyViolations<'a> {
 impl PolicyViolations<'_> {
     fn add(&mut self, path: &str, what: &str, grant: Grant) {
         // Each launch is checked, and few launches violate a policy, so only these pay for the name.
-        self.add_in(&GroupId::of_app(self.app), path, what, grant);
+        self.add_in(&group_to_grant(self.app), path, what, grant);
     }
 
     fn add_in(&mut self, group: &GroupId, path: &str, what: &str, grant: Grant) {

@@ -4,6 +4,9 @@
 use super::fault::{CheckFault, PullStage, TaskFault};
 use super::image_pull::PullFailure;
 
+/// Takes the place of the failure of an image's check while Docker has paused the container, also if the image has no check.
+pub const PAUSED: &str = "the container is paused";
+
 /// Returns the cause in the message of a task that has failed.
 pub fn task_fault(message: &str) -> Option<TaskFault> {
     if message.starts_with("cannot pull image") {

@@ -16,6 +16,11 @@ pub fn retry_text(image: &str, cause: &str) -> String {
     format!("pulling the image {image} again: {cause}")
 }
 
+/// Whether the message of a pull says that the name of the registry or of its proxy was not resolved, in the words of Go.
+pub fn names_failed_lookup(message: &str) -> bool {
+    message.contains(": lookup ")
+}
+
 /// Why an image was not pulled. It is stored by position, so new variants are appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PullFailure {
@@ -101,11 +106,18 @@ impl PullFailure {
 
     /// Reads the cause from a part of a message that starts with an HTTP status, such as `520 Origin Error`.
     fn of_status(part: &str) -> Option<Self> {
+        // Docker says this if a proxy in front of the registry has answered, without the registry's JSON.
+        let part = part.strip_prefix("error parsing http ").unwrap_or(part);
         match part.split(' ').next()?.parse::<u16>().ok()? {
             429 => Some(Self::RateLimit),
             500..=599 => Some(Self::RegistryError),
             _ => None,
         }
+    }
+
+    /// Whether the pull may succeed with a login, or with another one.
+    pub fn may_need_login(self) -> bool {
+        matches!(self, Self::Login | Self::RateLimit | Self::Refused)
     }
 
     /// Whether the pull may succeed a little later without help.
@@ -134,6 +146,7 @@ mod tests {
                 PullFailure::Login,
             ),
             ("Head \"https://ghcr.io/v2/a/web/manifests/1\": denied", PullFailure::Login),
+            ("error parsing HTTP 429 response body: unexpected end of JSON input", PullFailure::RateLimit),
             ("received unexpected HTTP status: 503 Service Unavailable", PullFailure::RegistryError),
             (
                 "Get \"https://reg/v2/\": dial tcp 10.0.0.1:443: connect: connection refused",

@@ -5,6 +5,7 @@ pub mod fault;
 pub mod image;
 pub mod image_pull;
 pub mod port_conflict;
+pub mod registry;
 pub mod runtime;
 pub mod task_ports;
 pub mod template;

@@ -63,7 +63,7 @@ tagged_fields!(MachineConditions {
 /// [`TaskReport`](super::TaskReport) and [`RunTask`](super::RunTask).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentInfo {
-    /// Name shown as `host` of its tasks; the value of `--ip` by default.
+    /// Name of its machine; the value of `--ip` by default.
     pub hostname: String,
     /// The address at which its tasks are reached.
     pub ip: IpAddr,
@@ -125,6 +125,8 @@ pub struct OutsideAccess {
     pub ingress: Option<SocketAddr>,
     /// Whether ufw or firewalld was active when the agent started.
     pub has_firewall: bool,
+    /// Whether its name is in no DNS but the cluster's, so that clients are given its address. Since version 12.
+    pub is_name_unknown: bool,
 }
 
 tagged_fields!(OutsideAccess {
@@ -132,6 +134,7 @@ tagged_fields!(OutsideAccess {
     2 other_ips = Vec::new();
     3 ingress = None;
     4 has_firewall = false;
+    5 is_name_unknown = false;
 });
 base::serde_as_tagged_fields!(OutsideAccess);
 
@@ -150,6 +153,11 @@ pub fn is_public_ip(ip: IpAddr) -> bool {
 }
 
 impl AgentInfo {
+    /// Returns the `host` of its tasks, to which clients connect.
+    pub fn task_host(&self) -> String {
+        if self.outside.is_name_unknown { self.ip.to_string() } else { self.hostname.clone() }
+    }
+
     /// Returns the public addresses at which its ingress listens.
     pub fn public_ingress_ips(&self) -> impl Iterator<Item = IpAddr> {
         let is_served = |ip: &IpAddr| self.outside.ingress.is_some_and(|at| at.is_ipv6() || ip.is_ipv4());

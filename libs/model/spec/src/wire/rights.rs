@@ -19,29 +19,41 @@ pub struct TaskRights {
     pub user_group: Option<GroupId>,
     /// The Unix users that the tokens of others are bound to, if it may not be root and names a user. Since version 11.
     pub reserved_users: Vec<String>,
+    /// The cluster's [logins](crate::task::registry) for the registries of its images. Since version 12.
+    pub logins: Vec<TaskSecret>,
 }
 
 /// The fields that follow those of the policy, so their tags are higher than any that it can get.
 struct AfterPolicy {
     user_group: Option<GroupId>,
     reserved_users: Vec<String>,
+    logins: Vec<TaskSecret>,
 }
 
-base::tagged_fields!(AfterPolicy { 128 user_group = None; 129 reserved_users = Vec::<String>::new(); });
+base::tagged_fields!(AfterPolicy {
+    128 user_group = None;
+    129 reserved_users = Vec::<String>::new();
+    130 logins = Vec::<TaskSecret>::new();
+});
 
 /// The policy follows the secrets, since it may get fields that an older agent does not know.
 impl Record for TaskRights {
     fn put_fields(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         tagged::put(&self.secrets, out)?;
         self.policy.put_fields(out)?;
-        AfterPolicy { user_group: self.user_group.clone(), reserved_users: self.reserved_users.clone() }
-            .put_fields(out)
+        let Self { user_group, reserved_users, logins, .. } = self;
+        AfterPolicy {
+            user_group: user_group.clone(),
+            reserved_users: reserved_users.clone(),
+            logins: logins.clone(),
+        }
+        .put_fields(out)
     }
 
     fn take_fields(rest: &mut &[u8]) -> Result<Self, Error> {
         let (secrets, policy) = (tagged::take(rest)?, Policy::take_fields(rest)?);
-        let AfterPolicy { user_group, reserved_users } = AfterPolicy::take_fields(rest)?;
-        Ok(Self { policy, secrets, user_group, reserved_users })
+        let AfterPolicy { user_group, reserved_users, logins } = AfterPolicy::take_fields(rest)?;
+        Ok(Self { policy, secrets, user_group, reserved_users, logins })
     }
 }
 
@@ -89,6 +101,7 @@ mod tests {
             secrets: vec![secret],
             user_group: Some(GroupId::root()),
             reserved_users: vec!["ann".into()],
+            logins: vec![TaskSecret { name: "docker.io".to_owned(), value: Some(b"{}".to_vec()) }],
         };
         let mut fields = Vec::new();
         rights.put_fields(&mut fields).unwrap();

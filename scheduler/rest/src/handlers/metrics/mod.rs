@@ -239,6 +239,9 @@ fn add_store(samples: &mut Samples, state: &State) {
     samples.gauge("gantry_store_bytes", trees.values().map(|record| record.bytes).sum::<u64>() as f64);
     let failing = state.alerting.channels.values().filter(|channel| channel.failure.is_some());
     samples.gauge("gantry_failing_channels", failing.count() as f64);
+    let logins =
+        state.access.secrets.keys().filter_map(|name| spec::task::registry::registry_of_secret(name));
+    samples.gauge("gantry_registry_logins", logins.count() as f64);
     samples.gauge("gantry_expiring_groups", state.expiries.len() as f64);
     samples.gauge("gantry_store_trees", trees.len() as f64);
     let saved = trees.values().filter(|record| record.saved.is_some());

@@ -29,6 +29,17 @@ pub(super) static ROUTES: &[Route] = &[
                 Field("constraints", Text, "The constraints of the app as JSON, which choose the agents."),
             ]),
     ]),
+    Route::new(Uploads, "/v1/registry-logins", always(Deploy, Visible), &[
+        read(Barrier, Measured, "Lists the logins with which agents pull private images. Passwords are never shown.",
+            |call| Box::pin(async move { Ok(registry_logins::list(call.api)) })).query(&[STALE]).returns::<api::RegistryLoginList>(),
+    ]),
+    Route::new(Uploads, "/v1/registry-logins/{registry}", always(Deploy, Visible), &[
+        change("PUT", LeaderBarrier, Measured, &[], "Has an agent try a login, and saves it unless the registry rejects it.",
+            |call| Box::pin(registry_logins::put(call.api, call.request, call.id, call.body)))
+            .takes::<api::NewRegistryLogin>().with_status(204).query(&[LOGIN_GROUP]),
+        change("DELETE", Barrier, Measured, &[], "Removes a login.",
+            |call| Box::pin(registry_logins::remove(call.api, call.request, call.id))).with_status(204).query(&[LOGIN_GROUP]),
+    ]),
     Route::new(Uploads, "/v1/images", VISIBLE, &[
         read(Barrier, Measured, "Lists the images that were pushed to the cluster.",
             |call| Box::pin(async move { Ok(images::list(call.api)) })).query(&[STALE]).returns::<api::ImageList>(),

@@ -27,8 +27,8 @@ use super::description::Topic::{
 use super::parameters::{
     COMMIT, CONTAINER, CURSOR, DIRTY, DRY_RUN, EMBED_APP, EMBED_GROUP, EMBED_HOOK_JOB, EMBED_JOB,
     EMBED_TASKS, EXPIRES, EXTENSIONS, FORCE, HOLDER, HOST, JOB_EXTENSIONS, KEEP_INSTANCES,
-    KEEP_INSTANCES_OF_APP, LIMIT, OF_STABLE, PARTIAL, RELEASE, SCALE, STALE, STRICT, TO_RELEASE, TREE_GROUP,
-    USER, WIPE, WIPE_REMOVED,
+    KEEP_INSTANCES_OF_APP, LIMIT, LOGIN_GROUP, OF_STABLE, PARTIAL, RELEASE, SCALE, STALE, STRICT, TO_RELEASE,
+    TREE_GROUP, USER, WIPE, WIPE_REMOVED,
 };
 use super::{ANY_METHOD, HostCheck, Route, change, description, read, refusal};
 use crate::access::RoutePermission::{Anyone, Needs};
@@ -36,8 +36,9 @@ use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
 use crate::access::{Right, RoutePermission, Subject};
 use crate::handlers::{
     agents, apply_set, apps, deployments, docs, events, exec, groups, images, ingress, jobs, logs, masters,
-    metrics, network, pods, queue, quotas, rejections, release_change, releases, rights, secret_values,
-    shared_volumes, status, task_files, tasks, trees, trust, variables, volume_copies, volumes,
+    metrics, network, pods, queue, quotas, registry_logins, rejections, release_change, releases, rights,
+    secret_values, shared_volumes, status, task_files, tasks, trees, trust, variables, volume_copies,
+    volumes,
 };
 use crate::requests::cost::Cost::{
     Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Transfer, Waiting,

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use base::ids::TaskId;
+use spec::task::agent_text;
 use spec::task::image::{ImageHealth, ImagePin, TaskImage};
 
 use crate::apply::ApplyContext;
 use crate::apply::tasks::reports::truncated;
-use crate::model::{Goal, ImageCheck, State, Task, TaskInputs};
+use crate::model::{FeatureLevel, Goal, ImageCheck, State, Task, TaskInputs};
 
 impl State {
     /// Whether the tasks that a release of this task's app replaces pass their image's check.
@@ -21,8 +22,24 @@ impl State {
 /// Copies the result of the image's check into a task. It only holds up a task that a release watches, and only if the tasks
 /// before it passed: many images have a check that never does, for example because it asks a fixed port. With
 /// `imageHealthCheck: true` every task has to pass it once.
-pub(in crate::apply) fn update_image_check(task: &mut Task, health: &ImageHealth, stable_passes: bool) {
-    let is_awaited = task.image_check != ImageCheck::NotAwaited;
+///
+/// A check that a task has passed suits it. If it fails later, the task no longer serves.
+pub(in crate::apply) fn update_image_check(
+    task: &mut Task,
+    health: Option<&ImageHealth>,
+    stable_passes: bool,
+    level: FeatureLevel,
+) {
+    let Some(health) = health else {
+        // Only a pause makes a container without a check lapse, and that is over.
+        if task.image_check == ImageCheck::Lapsed {
+            task.image_check = ImageCheck::NotAwaited;
+        }
+        return;
+    };
+    let is_awaited = matches!(task.image_check, ImageCheck::Awaited | ImageCheck::Failed);
+    let has_passed = matches!(task.image_check, ImageCheck::Passed | ImageCheck::Lapsed);
+    let is_paused = level.since_0_7() && health.failure() == Some(agent_text::PAUSED);
     // Docker's check is `starting` only until its first verdict.
     let is_first = is_awaited || matches!(health, ImageHealth::Starting(_));
     let is_required = task.watched_since.is_some() && (stable_passes || is_awaited)
@@ -31,6 +48,9 @@ pub(in crate::apply) fn update_image_check(task: &mut Task, health: &ImageHealth
         ImageHealth::Starting(_) if is_required => ImageCheck::Awaited,
         ImageHealth::Unhealthy(_) if is_required && task.stays_unhealthy() => ImageCheck::Awaited,
         ImageHealth::Unhealthy(_) if is_required => ImageCheck::Failed,
+        ImageHealth::Unhealthy(_) if has_passed || is_paused => ImageCheck::Lapsed,
+        ImageHealth::Starting(_) if has_passed => task.image_check,
+        ImageHealth::Healthy if level.since_0_7() => ImageCheck::Passed,
         _ => ImageCheck::NotAwaited,
     };
     task.progress = truncated(health.failure().unwrap_or_default()).as_str().into();

@@ -166,9 +166,8 @@ fn update_reported_task(
     let is_starting = has_progress && task.condition < Condition::Running;
     let progress = if is_starting { truncated(&report.message) } else { String::new() };
     task.progress = progress.as_str().into();
-    let health = report.image.as_ref().and_then(|image| image.health.as_ref());
-    if let Some(health) = health.filter(|_| level.since_0_4() && task.app.heeds_image_check()) {
-        update_image_check(task, health, stable_passes);
+    if let Some(image) = report.image.as_ref().filter(|_| level.since_0_4() && task.app.heeds_image_check()) {
+        update_image_check(task, image.health.as_ref(), stable_passes, level);
     }
     let has_results = keeps_results && !(task.health.is_empty() && task.readiness.is_empty());
     if !was_serving && task.is_serving() {

@@ -13,6 +13,7 @@ use keys::TokenHash;
 use serde::{Deserialize, Serialize};
 use spec::policy::{GroupLimits, Policy};
 use spec::quota::Quota;
+use spec::task::registry::{login_secret, registry_of, registry_of_secret};
 
 use crate::model::{AuditLog, FormerSecret, State};
 
@@ -198,8 +199,21 @@ impl State {
     /// Returns the secret with this name if the app, job or group with that path may have it.
     pub fn secret_for(&self, path: &str, name: &str) -> Option<&Arc<SecretRecord>> {
         let name = name.trim_start_matches('/');
-        let secret = self.access.secrets.get(name).filter(|_| !name.ends_with(VARIABLES))?;
+        let is_login = self.feature_level().since_0_7() && registry_of_secret(name).is_some();
+        let secret = self.access.secrets.get(name).filter(|_| !name.ends_with(VARIABLES) && !is_login)?;
         secret_group(name).is_some_and(|group| group.contains(path)).then_some(secret)
+    }
+
+    /// Returns the name and the record of the secret with which the app or job at `path` pulls an image: the login of the closest
+    /// group that has one for the image's registry.
+    pub fn login_for(&self, path: &str, image: &str) -> Option<(&Arc<str>, &Arc<SecretRecord>)> {
+        if self.access.secrets.is_empty() {
+            return None;
+        }
+        let mut groups = GroupId::parse(path).ok()?.enclosing();
+        groups.find_map(|group| {
+            self.access.secrets.get_key_value(login_secret(&group, registry_of(image)).as_str())
+        })
     }
 }
 

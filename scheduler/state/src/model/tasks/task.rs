@@ -196,13 +196,24 @@ pub fn short_task(id: &TaskId) -> String {
 /// What the `HEALTHCHECK` of its image means for a task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageCheck {
-    /// The check has passed, or has no effect.
+    /// The check has no effect. Before level 19, also one that has passed.
     #[default]
     NotAwaited,
     /// The task is not healthy until the check passes.
     Awaited,
     /// The check was awaited and has failed: the task is replaced, which stops its release.
     Failed,
+    /// The check passes, which shows that it suits the task. Since level 19.
+    Passed,
+    /// The check has passed and now fails, or the container is paused: the task is not healthy, and stays. Since level 19.
+    Lapsed,
+}
+
+impl ImageCheck {
+    /// Whether a task without checks of its own is healthy.
+    pub fn is_healthy(self) -> bool {
+        matches!(self, Self::NotAwaited | Self::Passed)
+    }
 }
 
 /// What the masters want of a task.
@@ -372,7 +383,7 @@ impl Task {
     /// task is healthy, with them the last result of every check must be a success.
     pub fn is_healthy(&self) -> bool {
         let passes = match self.app.health_checks.is_empty() {
-            true => self.image_check == ImageCheck::NotAwaited,
+            true => self.image_check.is_healthy(),
             false => self.health_verdict() == Some(true),
         };
         self.condition == Condition::Running && passes && self.restart_stage() == RestartStage::Running
