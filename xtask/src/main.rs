@@ -17,7 +17,7 @@ Demo, tests and benchmarks of Gantry.
 Usage: cargo xtask COMMAND [OPTIONS]
 
 Commands:
-  demo            Start a one-process cluster, run the search-engine demo and stay up until Ctrl-C
+  demo            Run the search engine on three masters, kill the leader, and stay up until Ctrl-C
   test            Run the tests, or with --full the long ones too. Installs and starts Docker if possible
   current-docker  Run the container tests against Debian sid's Docker. Needs root and nextest
   docs            Write the pages of the documentation that are made from the programs

@@ -1,17 +1,23 @@
-//! `cargo xtask demo`: starts a cluster, deploys the search-engine example on it, and prints what to try.
+//! `cargo xtask demo`: starts a cluster, deploys the search-engine example on it, kills the leader while searches go on, and prints
+//! what to try.
 
-use std::net::SocketAddr;
+mod cluster;
+mod visitor;
+
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use clap::Parser;
 use harness::cargo::{self, Profile, run_command};
-use harness::{DevCluster, DevOptions, dns_query, docker, http, stop};
+use harness::{docker, stop, wait_until};
 use serde_json::{Value, json};
 
-/// Starts a one-process cluster, runs the search-engine demo and stays up until Ctrl-C.
+use crate::cluster::DemoCluster;
+use crate::visitor::{QUERY, SERVICE, Search, Visitor};
+
+/// Runs the search engine on three masters and two agents, kills the leader, and stays up until Ctrl-C.
 #[derive(Parser)]
 #[command(name = "cargo xtask demo", bin_name = "cargo xtask demo")]
 struct DemoArgs {
@@ -37,10 +43,6 @@ enum DemoRuntime {
 
 /// Name of the search engine's image.
 const IMAGE: &str = "gantry/search-engine:demo";
-/// Maximum time until the indexer has added documents.
-const FEED_TIMEOUT: Duration = Duration::from_secs(60);
-/// A word that occurs in the corpus.
-const QUERY: &str = "whale";
 
 fn main() -> ExitCode {
     let demo = DemoArgs::parse();
@@ -110,38 +112,53 @@ impl DemoRun<'_> {
     /// tasks keep running.
     fn run(&self) -> anyhow::Result<()> {
         let runtime = if self.runtime == DemoRuntime::Docker { "docker" } else { "process" };
-        println!("starting a cluster with one master and one agent");
-        let dev = DevOptions {
-            runtime,
-            http: 8080,
-            dns: 8053,
-            data_dir: Some(self.data.to_owned()),
-            ..DevOptions::default()
-        };
-        let mut cluster = DevCluster::start(self.programs, self.scratch, &dev)?;
-        println!("the cluster is up, REST at http://{}; deploying the search engine", cluster.http);
+        let began = Instant::now();
+        println!("starting three masters and two agents");
+        let mut cluster = DemoCluster::start(self.programs, self.data, runtime)?;
+
+        println!("deploying the search engine, and the indexer that finds it by name");
         let document = self.scratch.join("search-engine.json");
-        let apps = apps(self.runtime, self.programs, &cluster)?;
-        std::fs::write(&document, serde_json::to_string_pretty(&apps)?)?;
-        let file = document.to_str().context("the path is text")?;
-        run_command(&mut cluster.clusterctl(&["deploy", file]))?;
-        println!("looking the search engine up in DNS, and waiting until it finds {QUERY:?}");
-        let check = check_search(&cluster)?;
-        print_tour(self.programs, &cluster, &check);
+        std::fs::write(&document, serde_json::to_string_pretty(&apps(self.runtime, self.programs)?)?)?;
+        run_command(cluster.clusterctl(&["deploy"]).arg(&document))?;
+
+        let visitor = Visitor { name_servers: cluster.masters.iter().map(|master| master.at.dns).collect() };
+        let Search { server, matches } = wait_until("a search with results", || visitor.search())?;
+        println!("found by name: {SERVICE} is {server}; matches for {QUERY:?}: {matches}");
+
+        let searches = visitor.search_during(|| replace_leader(&mut cluster))?;
+        println!("meanwhile {searches} searches were made, each with a new lookup, and none failed");
+
+        println!("\nThat took {} s. Have a look:\n", began.elapsed().as_secs());
+        print_tour(self.programs, &cluster, &format!("http://{server}"));
         if self.demo.once { Ok(()) } else { wait_until_stopped(&mut cluster) }
     }
 }
 
-/// Waits for Ctrl-C. Fails if the cluster ends by itself.
-fn wait_until_stopped(cluster: &mut DevCluster) -> anyhow::Result<()> {
+/// Kills the leader, waits for the next one, and starts the killed master again.
+fn replace_leader(cluster: &mut DemoCluster) -> anyhow::Result<()> {
+    let killed = wait_until("the leader", || cluster.leader(0))?;
+    println!("killing the leader, {}, while searches go on", cluster.masters[killed].name);
+    let killed_at = Instant::now();
+    cluster.kill(killed)?;
+
+    let survivor = (killed + 1) % cluster.masters.len();
+    let leader = wait_until("a new leader", || {
+        let leader = cluster.leader(survivor)?;
+        ensure!(leader != killed, "the killed master still counts as the leader");
+        Ok(leader)
+    })?;
+    println!("{} leads after {} ms", cluster.masters[leader].name, killed_at.elapsed().as_millis());
+
+    cluster.restart(killed)?;
+    println!("{} is started again, and has rejoined", cluster.masters[killed].name);
+    Ok(())
+}
+
+/// Waits for Ctrl-C. Fails if an agent ends by itself.
+fn wait_until_stopped(cluster: &mut DemoCluster) -> anyhow::Result<()> {
     println!("\nCtrl-C stops the demo and removes everything that it started.");
     while !stop::requested() {
-        if let Some(status) = cluster.daemon.ended() {
-            bail!(
-                "the cluster ended by itself ({status}). The end of its log:\n{}",
-                cluster.daemon.last_lines()
-            );
-        }
+        cluster.check_agents()?;
         std::thread::sleep(Duration::from_millis(200));
     }
     println!();
@@ -149,7 +166,7 @@ fn wait_until_stopped(cluster: &mut DevCluster) -> anyhow::Result<()> {
 }
 
 /// Returns the definitions of both apps, with the image or the path of the program filled in.
-fn apps(runtime: DemoRuntime, programs: &Path, cluster: &DevCluster) -> anyhow::Result<Value> {
+fn apps(runtime: DemoRuntime, programs: &Path) -> anyhow::Result<Value> {
     let folder = cargo::root().join("examples/search-engine");
     let mut apps = Vec::new();
     for app in ["searchengine", "indexer"] {
@@ -166,58 +183,17 @@ fn apps(runtime: DemoRuntime, programs: &Path, cluster: &DevCluster) -> anyhow::
                 document["env"]["SEARCH_ENGINE_BIN"] = json!(programs.join("search-engine"))
             }
         }
-        // Without root there is no task resolver on port 53, so the apps get the address of the DNS server.
-        if !docker::is_root() {
-            document["env"]["RESOLVER"] = json!(cluster.dns.to_string());
-        }
         apps.push(document);
     }
     Ok(Value::Array(apps))
 }
 
-/// The result of the check: the URL of the search engine and the number of matches.
-struct DemoCheck {
-    url: String,
-    results: u64,
-}
-
-/// Finds the search engine through DNS and waits until a search has results.
-fn check_search(cluster: &DevCluster) -> anyhow::Result<DemoCheck> {
-    let ip = dns_query::address(cluster.dns, "searchengine.marathon.mesos")?;
-    let port = dns_query::port(cluster.dns, "_searchengine._tcp.marathon.mesos")?;
-    let address = SocketAddr::from((ip, port));
-    let deadline = Instant::now() + FEED_TIMEOUT;
-    loop {
-        let answer = http::tcp(address, "GET", &format!("/search?q={QUERY}"), &[])?;
-        if let Some(results) = answer.json()["total"].as_u64().filter(|count| *count > 0) {
-            return Ok(DemoCheck { url: format!("http://{address}"), results });
-        }
-        if Instant::now() > deadline || stop::requested() {
-            bail!(
-                "the indexer has added no document with {QUERY:?};  see `clusterctl logs /indexer`\n{}",
-                answer.body
-            );
-        }
-        std::thread::sleep(Duration::from_millis(250));
-    }
-}
-
-fn print_tour(programs: &Path, cluster: &DevCluster, check: &DemoCheck) {
-    println!(
-        "found by name: searchengine.marathon.mesos is {}; matches for {QUERY:?}: {}\n",
-        check.url, check.results
-    );
-    println!("  search page   {}/", check.url);
-    println!("  search API    curl '{}/search?q={QUERY}'", check.url);
-    println!("  REST          curl http://{}/v2/apps", cluster.http);
-    println!(
-        "  DNS           dig @{} -p {} searchengine.marathon.mesos",
-        cluster.dns.ip(),
-        cluster.dns.port()
-    );
-    println!(
-        "  CLI           {} --master http://{} tasks",
-        programs.join("clusterctl").display(),
-        cluster.http
-    );
+fn print_tour(programs: &Path, cluster: &DemoCluster, search_url: &str) {
+    let first = cluster.masters[0].at;
+    println!("  web UI        http://{}/", first.http);
+    println!("  search page   {search_url}/");
+    println!("  search API    curl '{search_url}/search?q={QUERY}'");
+    println!("  REST          curl http://{}/v2/apps", first.http);
+    println!("  DNS           dig @{} -p {} searchengine.marathon.mesos", first.dns.ip(), first.dns.port());
+    println!("  CLI           {} --master {} status", programs.join("clusterctl").display(), cluster.urls());
 }

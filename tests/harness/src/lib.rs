@@ -28,7 +28,7 @@ pub use host::engine_relay::{EngineRelay, RelayMode};
 pub use host::last_release::last_release;
 pub use host::loop_disk::LoopDisk;
 pub use host::net_namespace::NetNamespace;
-pub use host::ports::{ClaimedPorts, free_address};
+pub use host::ports::{ClaimedPorts, free_address, preferred_address};
 pub use host::small_disk::SmallDisk;
 pub use host::virtual_machine::{MachineOptions, VirtualMachine};
 pub use host::wait::{WAIT_TIMEOUT, wait_for, wait_until};

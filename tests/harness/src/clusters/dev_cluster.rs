@@ -1,15 +1,14 @@
 //! [`DevCluster`] runs `clusterctl dev`, a cluster in one process, as a child process and stops it cleanly.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::host::ports::is_free;
 use crate::http::{self, HttpResponse};
-use crate::{ClaimedPorts, Daemon, RestClient, free_address, programs_dir};
+use crate::{ClaimedPorts, Daemon, RestClient, preferred_address, programs_dir};
 
 /// Number of ports that the agents of a cluster have for their tasks, unless `--ports` is given.
 const PORTS_OF_CLUSTER: u16 = 100;
@@ -30,7 +29,7 @@ pub struct DevOptions {
     pub data_dir: Option<PathBuf>,
     /// Whether the cluster uses TLS and access tokens (`--tls`). Such a cluster needs a data directory.
     pub is_protected: bool,
-    /// The filter of its log (`GANTRY_LOG`); the filter of this program if none is given.
+    /// The filter of its log (`GANTRY_LOG`); by default that of this program, or else `info`.
     pub log_filter: Option<&'static str>,
     /// Further arguments.
     pub more: Vec<String>,
@@ -74,9 +73,8 @@ impl DevCluster {
         if let Some(dir) = &options.data_dir {
             command.arg("--data-dir").arg(dir);
         }
-        if let Some(filter) = options.log_filter {
-            command.env("GANTRY_LOG", filter);
-        }
+        let own_filter = std::env::var("GANTRY_LOG").unwrap_or_else(|_| "info".to_owned());
+        command.env("GANTRY_LOG", options.log_filter.unwrap_or(&own_filter));
         let mut socket = None;
         if options.is_protected {
             let dir = options.data_dir.as_ref().context("a protected cluster needs a data directory")?;
@@ -208,10 +206,4 @@ pub fn remove_dev_cluster(programs: &Path, dir: &Path) -> anyhow::Result<()> {
         dir.display()
     );
     Ok(())
-}
-
-/// Returns the loopback address with this port if it is free, otherwise one with another port.
-fn preferred_address(port: u16) -> anyhow::Result<SocketAddr> {
-    let wanted = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    if port != 0 && is_free(&wanted) { Ok(wanted) } else { free_address() }
 }

@@ -197,3 +197,11 @@ pub fn has_image(name: &str) -> bool {
 pub fn remove_image(name: &str) {
     let _ = http::unix(&socket(), "DELETE", &format!("/images/{name}?force=true"), "text/plain", &[]);
 }
+
+/// Returns Debian's registry. The first call downloads it, so that must come before a test enters its namespaces.
+pub fn registry_program() -> anyhow::Result<PathBuf> {
+    let folder = crate::cargo::root().join("target/xtask/registry");
+    let program = folder.join("usr/bin/docker-registry");
+    crate::packages::ensure_unpacked("docker-registry", &folder, &program)?;
+    Ok(program)
+}

@@ -100,13 +100,14 @@ fn wait_for_turn() -> MutexGuard<'static, ()> {
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns conda-forge's build of a program, which has the name of its package. The first call downloads it, so that must come before a
-/// test enters its namespaces.
-pub fn from_conda(name: &str) -> anyhow::Result<std::path::PathBuf> {
-    let folder = crate::cargo::root().join("target").join(name);
+/// Returns conda-forge's build of a program, which has the name of its package. `package` may name a version, as in `traefik=2`. The
+/// first call downloads it, so that must come before a test enters its namespaces.
+pub fn from_conda(package: &str) -> anyhow::Result<std::path::PathBuf> {
+    let name = package.split('=').next().unwrap_or(package);
+    let folder = crate::cargo::root().join("target").join(package.replace('=', "-"));
     let program = folder.join("bin").join(name);
     if !program.exists() {
-        let args = ["create", "--yes", "--quiet", "--channel", "conda-forge", name, "--prefix"];
+        let args = ["create", "--yes", "--quiet", "--channel", "conda-forge", package, "--prefix"];
         download(|| run_command(Command::new("micromamba").args(args).arg(&folder)))?;
     }
     Ok(program)

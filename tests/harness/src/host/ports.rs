@@ -93,6 +93,12 @@ pub fn free_address() -> anyhow::Result<SocketAddr> {
     }
 }
 
+/// Returns the loopback address with this port if it is free, otherwise one with another port.
+pub fn preferred_address(port: u16) -> anyhow::Result<SocketAddr> {
+    let wanted = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    if port != 0 && is_free(&wanted) { Ok(wanted) } else { free_address() }
+}
+
 /// Returns whether an IPv4 address is free for TCP and UDP.
 ///
 /// No socket of this check may keep a server from the port: a child that another thread starts at that moment has a copy of
