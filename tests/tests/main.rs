@@ -18,6 +18,7 @@ mod docker_bridge;
 mod documentation;
 mod failover;
 mod failure_modes;
+mod first_user;
 mod gangs;
 mod generated_pages;
 mod ingress;

@@ -1,6 +1,7 @@
 //! `init`, `join`, `upgrade` and `uninstall` from a laptop, on machines with OpenSSH and systemd.
 
 mod main_job;
+mod one_server;
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,7 +67,7 @@ fn bare_machines_serve_a_project_after_three_commands_and_uninstall_leaves_the_v
         machines.shell("clusterctl join ssh://m4")?;
         assert_eq!(get("10.99.0.13")?, "hello\n");
         assert_eq!(listed(machines, "masters", "name")?, NAMES);
-        let holder = listed(machines, "tasks", "host")?.remove(0);
+        let holder = listed(machines, "tasks", "machine")?.remove(0);
         let (leaving, address) = if holder == "m2" { ("m3", "ssh://m3:22") } else { ("m2", "ssh://ann@m2") };
         assert_fails(machines, &format!("clusterctl uninstall {address}"), "in the context m1");
         assert_fails(machines, &format!("clusterctl uninstall -y ssh://root@{leaving}"), "would miss");

@@ -72,7 +72,7 @@ fn use_as_guest(machines: &SshMachines) -> anyhow::Result<()> {
 fn hosts_of_web(machines: &SshMachines) -> anyhow::Result<Vec<String>> {
     let tasks: Vec<api::TaskInfo> =
         serde_json::from_str(&machines.shell("clusterctl tasks /shop/web -o json")?)?;
-    let mut hosts: Vec<_> = tasks.into_iter().map(|task| task.host).collect();
+    let mut hosts: Vec<_> = tasks.into_iter().map(|task| task.machine_name().to_owned()).collect();
     hosts.sort();
     Ok(hosts)
 }

@@ -241,3 +241,30 @@ fn a_dead_outside_resolver_keeps_no_name_of_the_cluster_away() -> anyhow::Result
     }
     Ok(())
 }
+
+/// The time is a rule of the masters, and no measure of speed: they wait 10 s for an agent.
+#[test]
+fn a_machine_without_power_leaves_dns_within_12_s_also_if_it_has_led() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let mut cluster = gantry_tests::machines::SeparateMachines::new(scratch)?;
+        cluster.master_args.clear();
+        cluster.start()?;
+        let id = format!("/{}/web", namespace::APP_GROUP);
+        cluster.create_app(
+            &json!({"id": id, "cmd": "exec sleep 1000000", "cpus": 0.01, "mem": 16, "instances": 3,
+            "constraints": [["hostname", "UNIQUE"]]}),
+        )?;
+        let leader = cluster.leader()?;
+        let server = cluster.machines[(leader + 1) % 3].addresses().dns;
+        let name = format!("web-{}.marathon.mesos", namespace::APP_GROUP);
+        let addresses = || anyhow::Ok(ask(server, &name)?.answers.len());
+        wait_for("three addresses", || Ok(addresses()? == 3))?;
+
+        cluster.destroy(leader)?;
+        let cut_at = Instant::now();
+        wait_for("two addresses", || Ok(addresses()? == 2))?;
+        println!("it was named for {:?}", cut_at.elapsed());
+        ensure!(cut_at.elapsed() < Duration::from_secs(12), "it was named for {:?}", cut_at.elapsed());
+        Ok(())
+    })
+}

@@ -1,10 +1,11 @@
 //! Tests that the commands and the documents in `docs`, in the README and in CONTRIBUTING work as they are written there. Each page
-//! has a cluster of its own, and its blocks run in order, in one shell.
+//! has a cluster of its own, and its blocks run in order, in one shell. That of the README is not root's.
 
 mod code_blocks;
 mod script;
 
 use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
@@ -14,7 +15,7 @@ use devtools::suites::{DOCUMENTED_PROGRAMS, INSTALLED_FOLDER};
 use gantry_tests::TestImage;
 use harness::cargo::{output_of, root};
 use harness::packages::ensure_programs;
-use harness::{ClaimedPorts, DevCluster, DevOptions, free_address, programs_dir};
+use harness::{ClaimedPorts, DevCluster, DevOptions, docker, free_address, programs_dir};
 
 use code_blocks::code_blocks;
 use script::{Addresses, script};
@@ -146,9 +147,15 @@ fn run_page(name: &str, text: &str, images: &[(&str, &str)]) -> anyhow::Result<(
     fs::write(&file, &script.text)?;
     let output = File::create(&log)?;
     let path = std::env::var("PATH").unwrap_or_default();
-    let binary_dir = std::env::var_os(INSTALLED_FOLDER).map_or(programs, PathBuf::from);
-    let status = Command::new("timeout")
-        .args(["--kill-after=10", SECONDS_MAX, "bash"])
+    let mut binary_dir = std::env::var_os(INSTALLED_FOLDER).map_or(programs, PathBuf::from);
+    let mut shell = Command::new("timeout");
+    shell.args(["--kill-after=10", SECONDS_MAX]);
+    if name == "README.md" && docker::is_root() {
+        as_member_of_docker_group(&mut shell, &binary_dir, scratch.path())?;
+        binary_dir = scratch.path().to_owned();
+    }
+    let status = shell
+        .arg("bash")
         .arg(file)
         .current_dir(scratch.path())
         .env("PATH", format!("{}:{path}", binary_dir.display()))
@@ -164,6 +171,23 @@ fn run_page(name: &str, text: &str, images: &[(&str, &str)]) -> anyhow::Result<(
         let ended = ended.map(|error| format!("\n`clusterctl dev`: {error}")).unwrap_or_default();
         bail!("{status}\n{}{ended}", last_lines(&log));
     }
+    Ok(())
+}
+
+/// Lets the rest of a command line run as an ordinary user who may use Docker, and whose home has the program.
+fn as_member_of_docker_group(command: &mut Command, binary_dir: &Path, home: &Path) -> anyhow::Result<()> {
+    const NOBODY: u32 = 65534;
+
+    fs::copy(binary_dir.join("clusterctl"), home.join("clusterctl"))?;
+    chown(home, Some(NOBODY), Some(NOBODY))?;
+    let docker_group = fs::metadata(docker::socket())?.gid();
+    command.args([
+        "setpriv",
+        &format!("--reuid={NOBODY}"),
+        &format!("--regid={NOBODY}"),
+        &format!("--groups={docker_group}"),
+    ]);
+    command.env("HOME", home).env("TMPDIR", home);
     Ok(())
 }
 

@@ -111,3 +111,53 @@ fn a_health_command_in_an_image_without_a_shell_fails_and_says_why() -> anyhow::
     assert_eq!(cluster.running_tasks()?, tasks, "it runs on within the grace period");
     cluster.remove_all()
 }
+
+#[test]
+fn scaling_down_stops_the_tasks_that_do_not_serve() -> anyhow::Result<()> {
+    let cluster = ProcessCluster::new()?;
+    let _programs = cluster.start("process")?;
+    let mut app = web("1")?;
+    app["instances"] = json!(2);
+    app["healthChecks"] = json!([{"path": "/health", "intervalSeconds": 1, "maxConsecutiveFailures": 0}]);
+    cluster.create_app(&app)?;
+    wait_for("two healthy tasks", || Ok(healthy(&cluster)? == 2))?;
+    let older = cluster.tasks()?;
+    cluster.request_ok("PUT", "/v2/apps/web?force=true", &json!({"instances": 4}))?;
+    wait_for("the deployment", || Ok(cluster.get("/v2/deployments")? == json!([])))?;
+    for task in &older {
+        http::tcp(format!("127.0.0.1:{}", task["ports"][0]).parse::<SocketAddr>()?, "GET", "/sick", &[])?;
+    }
+    wait_for("their failures", || Ok(cluster.app("/web")?["tasksUnhealthy"] == 2))?;
+
+    // By age the younger ones would go.
+    cluster.request_ok("PUT", "/v2/apps/web", &json!({"instances": 2}))?;
+    wait_for("two tasks", || Ok(cluster.tasks()?.len() == 2))?;
+    assert_eq!(healthy(&cluster)?, 2);
+    cluster.remove_all()
+}
+
+#[test]
+fn a_paused_container_does_not_serve_until_it_continues() -> anyhow::Result<()> {
+    let image = TestImage::new("actor", "paused")?;
+    let cluster = ProcessCluster::new()?;
+    let _programs = cluster.start("docker")?;
+    cluster.create_app(&json!({"id": "/web", "cpus": 0.01, "mem": 32, "instances": 2, "args": ["serve"],
+        "taskKillGracePeriodSeconds": 0, "container": {"docker": {"image": image.0}}}))?;
+    let served_by = |count: usize| {
+        wait_until(&format!("{count} tasks in DNS"), || {
+            let found = harness::dns_query::service(cluster.at.dns, "_web._tcp.marathon.mesos")?.addresses;
+            ensure!(found.len() == count, "{found:?}");
+            Ok(())
+        })
+    };
+    cluster.wait_until_running("/web", 2)?;
+    served_by(2)?;
+
+    let socket = harness::docker::socket();
+    let (_, container, _) = gantry_tests::containers(&socket, &image.0)?.pop_first().unwrap();
+    gantry_tests::docker_request(&socket, "POST", &format!("/containers/{container}/pause"))?;
+    served_by(1)?;
+    gantry_tests::docker_request(&socket, "POST", &format!("/containers/{container}/unpause"))?;
+    served_by(2)?;
+    cluster.remove_all()
+}

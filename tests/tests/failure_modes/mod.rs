@@ -4,6 +4,7 @@
 mod agent_killed;
 mod agents_away;
 mod clock;
+mod damaged_logs;
 mod disk;
 mod docker_engine;
 mod docker_relay;

@@ -20,7 +20,7 @@ const DEFAULTS: &str =
     "global\n maxconn 50\ndefaults\n timeout connect 60s\n timeout client 60s\n timeout server 60s\n";
 
 /// The package is only unpacked, since installing it starts a service.
-fn haproxy() -> anyhow::Result<PathBuf> {
+pub fn haproxy() -> anyhow::Result<PathBuf> {
     let folder = root().join("target/xtask/haproxy");
     let program = folder.join("usr/sbin/haproxy");
     packages::ensure_unpacked("haproxy", &folder, &program)?;

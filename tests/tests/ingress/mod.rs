@@ -4,7 +4,7 @@ mod acme;
 mod autoscaling;
 mod browsing;
 mod caddy;
-mod front_proxy;
+pub mod front_proxy;
 mod load;
 mod masters;
 mod one_machine;

@@ -4,7 +4,7 @@ mod channels;
 mod mail;
 mod outages;
 mod receivers;
-mod stand_in;
+pub mod stand_in;
 
 use std::net::SocketAddr;
 

@@ -27,7 +27,11 @@ pub struct StandIn {
 
 impl StandIn {
     pub fn start() -> anyhow::Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
+        Self::start_on("127.0.0.1:0")
+    }
+
+    pub fn start_on(address: &str) -> anyhow::Result<Self> {
+        let listener = TcpListener::bind(address)?;
         let stand_in = Self { address: listener.local_addr()?, received: Arc::default() };
         let received = stand_in.received.clone();
         std::thread::spawn(move || {

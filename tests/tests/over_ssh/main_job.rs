@@ -54,7 +54,7 @@ fn posted_apps_resolve_everywhere_and_the_examples_run_as_written() -> anyhow::R
         assert!(machines.shell(&format!("{env}{post}{deploy}"))?.starts_with(r#"{"id":"/web""#));
         wait_for_output(machines, &dig, "10.99.0.1")?;
         assert!(machines.shell(&resolve)?.contains("Address: 10.99.0.1"));
-        let on_master = r#"ssh ann@m2 'eval "$(sudo clusterctl env)"
+        let on_master = r#"ssh ann@m2 'eval "$(sudo $(command -v clusterctl) env)"
             curl -fsS --cacert $GANTRY_CA --oauth2-bearer $GANTRY_TOKEN $GANTRY_URL/v2/apps'"#;
         assert!(machines.shell(on_master)?.contains(r#""id":"/web""#));
         machines.shell(&remove)?;

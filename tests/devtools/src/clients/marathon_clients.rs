@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
@@ -59,6 +59,11 @@ pub fn install() -> anyhow::Result<()> {
     side_by_side::run([&MARATHON, &DCOS].map(|environment| {
         Box::new(move || python::interpreter_of(environment).map(drop)) as ParallelPart<'_>
     }))
+}
+
+/// Returns the interpreters that have marathon-python and the DC/OS CLI, after installing them.
+pub fn interpreters() -> anyhow::Result<[PathBuf; 2]> {
+    Ok([python::interpreter_of(&MARATHON)?, python::interpreter_of(&DCOS)?])
 }
 
 /// Starts a cluster with further arguments. Its tasks run as processes.

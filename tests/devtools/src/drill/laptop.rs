@@ -59,7 +59,10 @@ impl Laptop {
                 .arg("."),
         )?;
         let port = bucket.address.port().to_string();
-        output_of(machines.command("sh").arg("laptop.sh").arg(cargo::root()).args(inputs).arg(port))?;
+        let registry = harness::docker::registry_program()?;
+        output_of(
+            machines.command("sh").arg("laptop.sh").arg(cargo::root()).args(inputs).arg(port).arg(registry),
+        )?;
         fs::rename(home.join("bin/clusterctl"), home.join("new"))?;
         Ok(Self { machines, logs, transcript: Mutex::default(), _bucket: bucket })
     }

@@ -72,6 +72,7 @@ pub fn run(args: &DrillArgs) -> anyhow::Result<ExitCode> {
         packages::ensure_programs(&[("jq", "jq"), ("openssl", "openssl")])?;
         SshMachines::download()?;
         S3Server::programs()?;
+        harness::docker::registry_program()?;
         args.members.map(|_| members::download()).transpose()?;
         if args.program.is_none() || !word2vec.exists() {
             cargo::build(&["clusterctl", "word2vec"], Profile::Dev)?;

@@ -133,7 +133,14 @@ const UPGRADE: Line = Line {
     ..line("~/new upgrade; ln -sf ~/new ~/bin/clusterctl", Effect::None)
 };
 
-pub(super) static ACTIONS: [Action; 20] = [
+const LOG_IN: Line =
+    line("echo open sesame | clusterctl images login 198.51.100.1:5443 --username ann", Effect::None);
+const RUN_PRIVATE: Line = line(
+    "clusterctl run --cpus 0.1 --retries 3 --image 198.51.100.1:5443/tools -- echo pulled | grep pulled",
+    Effect::None,
+);
+
+pub(super) static ACTIONS: [Action; 21] = [
     action("release", &[RELEASE], &[]),
     action("move", &[MOVE], &[]),
     action("rollback", &[NOTE_RELEASE, RELEASE, line(ROLLBACK, Effect::Rollback)], &[]),
@@ -151,6 +158,7 @@ pub(super) static ACTIONS: [Action; 20] = [
             "true",
         )],
     ),
+    action("private-image", &[LOG_IN, RUN_PRIVATE], &[RUN_PRIVATE]),
     action("wrong-release", &[WRONG], &[FIX]),
     action("restore", &[BACKUP, RESTORE], &[]),
     action("rehearse", &[BACKUP, REHEARSE], &[]),
