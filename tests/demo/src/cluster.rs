@@ -29,16 +29,22 @@ pub struct DemoCluster {
     pub masters: Vec<Master>,
     agents: Vec<(Daemon, ClaimedPorts)>,
     clusterctl: PathBuf,
-    /// Has a data directory and a log for each process.
+    /// Has a data directory for each process.
     data: PathBuf,
+    logs: PathBuf,
 }
 
 impl DemoCluster {
     /// Returns once all masters vote and all agents are connected.
-    pub fn start(programs: &Path, data: &Path, runtime: &str) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(data)?;
+    pub fn start(programs: &Path, data: &Path, logs: &Path, runtime: &str) -> anyhow::Result<Self> {
         let clusterctl = programs.join("clusterctl");
-        let mut cluster = Self { masters: Vec::new(), agents: Vec::new(), clusterctl, data: data.to_owned() };
+        let mut cluster = Self {
+            masters: Vec::new(),
+            agents: Vec::new(),
+            clusterctl,
+            data: data.to_owned(),
+            logs: logs.to_owned(),
+        };
 
         for index in 0..MASTERS {
             let name = format!("master-{}", index + 1);
@@ -120,7 +126,7 @@ impl DemoCluster {
 
     fn start_process(&self, command: &mut Command, name: &str) -> anyhow::Result<Daemon> {
         // Ctrl-C must reach only the demo, which then removes the cluster.
-        Daemon::start(command.process_group(0), &self.data.join(format!("{name}.log")))
+        Daemon::start(command.process_group(0), &self.logs.join(format!("{name}.log")))
     }
 
     fn wait_for_masters(&self) -> anyhow::Result<()> {

@@ -114,7 +114,7 @@ impl DemoRun<'_> {
         let runtime = if self.runtime == DemoRuntime::Docker { "docker" } else { "process" };
         let began = Instant::now();
         println!("starting three masters and two agents");
-        let mut cluster = DemoCluster::start(self.programs, self.data, runtime)?;
+        let mut cluster = DemoCluster::start(self.programs, self.data, self.scratch, runtime)?;
 
         println!("deploying the search engine, and the indexer that finds it by name");
         let document = self.scratch.join("search-engine.json");
