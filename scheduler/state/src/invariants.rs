@@ -232,7 +232,9 @@ fn excess_tasks(
     let stable = entry.stable_definition();
     let upgrade_max = max_capacity(app).max(stable.map_or(0, |stable| max_capacity(stable)));
     let total_max = if is_upgrade { upgrade_max } else { app.instances };
-    let over = summary.total - summary.surplus > total_max || summary.current > app.instances;
+    // A task of the stable configuration doesn't add to the new ones, of which a scaling may have left too many.
+    let is_new = entry.definition_at(version)?.config_version() == app.config_version();
+    let over = summary.total - summary.surplus > total_max || is_new && summary.current > app.instances;
     over.then(|| format!("{id}: {summary:?} with {} instances, at most {total_max}", app.instances))
 }
 

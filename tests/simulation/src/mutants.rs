@@ -43,8 +43,8 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::SwapEntries), 60),
     (SimMutant::Master(MasterMutant::StaleReads), 60),
     (SimMutant::Master(MasterMutant::IgnoreMinimum), 60),
-    (SimMutant::Master(MasterMutant::StopServingFirst), 120),
-    (SimMutant::Master(MasterMutant::StopNeededCanary), 300),
+    (SimMutant::Master(MasterMutant::StopServingFirst), 60),
+    (SimMutant::Master(MasterMutant::StopNeededCanary), 60),
     (SimMutant::Master(MasterMutant::IgnoreOldMasters), 10),
     (SimMutant::Master(MasterMutant::EndlessRestarts), 60),
     (SimMutant::Master(MasterMutant::KeepRuns), 60),
@@ -131,7 +131,9 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
     matches!(
         mutant,
         SimMutant::Master(
-            ForgetStrayWriter
+            StopServingFirst
+                | StopNeededCanary
+                | ForgetStrayWriter
                 | ShortLease
                 | OverwriteMirror
                 | StaleScaling

@@ -22,10 +22,11 @@ fn more_simulated_clusters_keep_all_invariants() {
     check_seeds(40..200);
 }
 
-/// In the first, a canary is superseded while a stable task is missing. In the second, an agent returns 76 ms after its loss.
+/// In the first, a canary is superseded while a stable task is missing. In the second, an agent returns 76 ms after its loss. In the third,
+/// a stable task starts while a half-done release that was scaled down has more new tasks than instances.
 #[test]
 fn seeds_that_have_failed_keep_all_invariants() {
-    for seed in [8_201_876, 8_200_596] {
+    for seed in [8_201_876, 8_200_596, 66] {
         check_seeds(seed..seed + 1);
     }
 }

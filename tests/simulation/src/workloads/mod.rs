@@ -1,6 +1,6 @@
 //! What people do with a cluster that has data, as scripts that wait for each of their commands while the simulation goes on.
 //!
-//! First `machines`, `members` and `experiments` put one fault each to a calm cluster, and expect it to cope in time. Then the nemesis begins, the `shop`
+//! First `machines`, `members`, `sickness` and `experiments` put one fault each to a calm cluster, and expect it to cope in time. Then the nemesis begins, the `shop`
 //! meets its volumes with moves, drains, restores and wipes, and a random subset of `sites`, `releases`, `project`, `pipeline`, `scaling` and `alerts` runs
 //! beside it. `volume_leader` is the executor of the product's reconciler on the model disks, and `data` checks their content. `tables`
 //! sends the tables of routes and of the network.
@@ -15,6 +15,7 @@ mod project;
 mod releases;
 mod scaling;
 mod shop;
+mod sickness;
 mod sites;
 mod tables;
 mod volume_leader;
@@ -95,6 +96,7 @@ impl World<'_> {
         self.expect(30_000, "I13", "the agents have joined", |world| world.state().agents.len() == machines)?;
         machines::run(self)?;
         members::run(self)?;
+        sickness::run(self)?;
         experiments::run(self)?;
         let mut workloads: Vec<Box<dyn Workload>> = vec![
             Box::<sites::Sites>::default(),
