@@ -150,7 +150,7 @@ pub(super) async fn connect_docker(
         .map_err(|error| error.to_string())?
         .with_shim(options.shim.clone())
         .with_image_record(&options.data_dir.join("images.json"));
-    docker.list().await.map_err(|error| error.to_string())?;
+    docker.check_listing().await.map_err(|error| error.to_string())?;
     if docker.is_snap() && !SEEN_BY_SNAPS.iter().any(|dir| options.data_dir.starts_with(dir)) {
         warn!(dir = %options.data_dir.display(), "Docker's snap cannot mount this directory, so containers get none of their \
             files and volumes: choose a --data-dir in your home directory, or use the package docker.io");

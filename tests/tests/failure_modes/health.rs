@@ -137,12 +137,15 @@ fn scaling_down_stops_the_tasks_that_do_not_serve() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_paused_container_does_not_serve_until_it_continues() -> anyhow::Result<()> {
+fn a_paused_container_does_not_serve_until_it_continues_also_after_a_restart_of_its_agent()
+-> anyhow::Result<()> {
     let image = TestImage::new("actor", "paused")?;
     let cluster = ProcessCluster::new()?;
-    let _programs = cluster.start("docker")?;
+    let [_master, agent] = cluster.start("docker")?;
+    // Its own check would not notice the pause in time.
+    let check = json!({"path": "/", "intervalSeconds": 3600, "timeoutSeconds": 60});
     cluster.create_app(&json!({"id": "/web", "cpus": 0.01, "mem": 32, "instances": 2, "args": ["serve"],
-        "taskKillGracePeriodSeconds": 0, "container": {"docker": {"image": image.0}}}))?;
+        "healthChecks": [check], "taskKillGracePeriodSeconds": 0, "container": {"docker": {"image": image.0}}}))?;
     let served_by = |count: usize| {
         wait_until(&format!("{count} tasks in DNS"), || {
             let found = harness::dns_query::service(cluster.at.dns, "_web._tcp.marathon.mesos")?.addresses;
@@ -150,13 +153,15 @@ fn a_paused_container_does_not_serve_until_it_continues() -> anyhow::Result<()> 
             Ok(())
         })
     };
-    cluster.wait_until_running("/web", 2)?;
+    wait_for("two healthy tasks", || Ok(healthy(&cluster)? == 2))?;
     served_by(2)?;
 
     let socket = harness::docker::socket();
     let (_, container, _) = gantry_tests::containers(&socket, &image.0)?.pop_first().unwrap();
     gantry_tests::docker_request(&socket, "POST", &format!("/containers/{container}/pause"))?;
     served_by(1)?;
+    drop(agent);
+    let _agent = cluster.agent("agent-1", "docker")?;
     gantry_tests::docker_request(&socket, "POST", &format!("/containers/{container}/unpause"))?;
     served_by(2)?;
     cluster.remove_all()

@@ -69,10 +69,9 @@ impl LocalTask {
         }
     }
 
-    /// Reports that Docker has paused the container of an app's task, or lets it run again. Checks of the app notice that themselves.
+    /// Reports that Docker has paused the container of an app's task, or lets it run again.
     pub(in crate::core) fn set_paused(&mut self, is_paused: bool, cx: &mut TaskContext<'_>) {
-        let has_no_checks = self.app.as_ref().is_some_and(|app| app.heeds_image_check());
-        if !has_no_checks || self.id().app().is_none() || self.is_part() {
+        if self.id().app().is_none() || self.is_part() {
             return;
         }
         let paused = ImageHealth::Unhealthy(agent_text::PAUSED.to_owned());

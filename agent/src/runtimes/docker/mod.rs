@@ -209,6 +209,13 @@ impl DockerRuntime {
         bridge.ipam?.config?.into_iter().find_map(network::gateway)
     }
 
+    /// Fails unless the Engine lists containers. Unlike [`Runtime::list`] it remembers none, so that the recovery of tasks still gets
+    /// each one described in full, with the state of its image's check.
+    pub(crate) async fn check_listing(&self) -> Result<(), RuntimeError> {
+        let ours = format!("{DATA_DIR_LABEL}={}", self.data_dir_id);
+        self.exec_transport.version.list(&ours).await.map(drop).map_err(errors::runtime_error)
+    }
+
     /// Whether the Engine is Ubuntu's snap, which has a `/tmp` and a `/var/lib` of its own, and can't mount those of the machine.
     pub(crate) fn is_snap(&self) -> bool {
         self.engine.is_snap

@@ -44,6 +44,7 @@ pub(in crate::apply) fn update_image_check(
     let is_first = is_awaited || matches!(health, ImageHealth::Starting(_));
     let is_required = task.watched_since.is_some() && (stable_passes || is_awaited)
         || task.app.upgrade_strategy.release.image_health_check == Some(true) && is_first;
+    let is_required = is_required && task.app.heeds_image_check();
     task.image_check = match health {
         ImageHealth::Starting(_) if is_required => ImageCheck::Awaited,
         ImageHealth::Unhealthy(_) if is_required && task.stays_unhealthy() => ImageCheck::Awaited,

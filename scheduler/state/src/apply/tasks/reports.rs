@@ -7,7 +7,9 @@ use std::sync::Arc;
 use base::ids::{AgentId, TaskId};
 use base::time::Timestamp;
 use spec::app::PrimaryCheck;
+use spec::task::agent_text;
 use spec::task::fault::TaskFault;
+use spec::task::image::ImageHealth;
 use spec::wire::{HealthReport, ReadinessReport, TaskReport, TaskState};
 
 use super::task_endings::Ending;
@@ -166,8 +168,12 @@ fn update_reported_task(
     let is_starting = has_progress && task.condition < Condition::Running;
     let progress = if is_starting { truncated(&report.message) } else { String::new() };
     task.progress = progress.as_str().into();
-    if let Some(image) = report.image.as_ref().filter(|_| level.since_0_4() && task.app.heeds_image_check()) {
-        update_image_check(task, image.health.as_ref(), stable_passes, level);
+    if let Some(image) = report.image.as_ref().filter(|_| level.since_0_4()) {
+        // A pause counts also where the image's own check doesn't.
+        let is_pause =
+            |health: &ImageHealth| level.since_0_7() && health.failure() == Some(agent_text::PAUSED);
+        let health = image.health.as_ref().filter(|health| task.app.heeds_image_check() || is_pause(health));
+        update_image_check(task, health, stable_passes, level);
     }
     let has_results = keeps_results && !(task.health.is_empty() && task.readiness.is_empty());
     if !was_serving && task.is_serving() {

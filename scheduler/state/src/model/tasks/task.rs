@@ -384,7 +384,7 @@ impl Task {
     pub fn is_healthy(&self) -> bool {
         let passes = match self.app.health_checks.is_empty() {
             true => self.image_check.is_healthy(),
-            false => self.health_verdict() == Some(true),
+            false => self.health_verdict() == Some(true) && self.image_check != ImageCheck::Lapsed,
         };
         self.condition == Condition::Running && passes && self.restart_stage() == RestartStage::Running
     }
