@@ -121,6 +121,12 @@ fn a_groups_login_comes_from_the_laptop_and_reaches_a_later_machine_but_no_other
         assert_eq!(front.refusals_left.load(Ordering::SeqCst), 0, "a busy registry is asked again");
         let listed = clusterctl("images logins")?.expect(0)?;
         assert!(listed.contains("/shop") && listed.contains("ann") && !listed.contains(PASSWORD), "{listed}");
+        assert_eq!(cluster.get("/v1/secrets")?["secrets"], json!([]));
+        for method in ["PUT", "DELETE"] {
+            let (status, said) =
+                cluster.call(method, "/v1/secrets/shop/.registry-login.127.0.0.1_5000", &json!("x"))?;
+            assert!(status == 422 && said.to_string().contains("images login"), "{said}");
+        }
         let mut search = Command::new("grep");
         search
             .args(["-r", "--devices=skip", "-e", PASSWORD, "-e", "YW5uOm9wZW4gc2VzYW1l"])

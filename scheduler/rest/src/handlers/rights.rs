@@ -13,6 +13,7 @@ use bytes::Bytes;
 use diagnosis::changes::removal_warnings;
 use identity::AccessToken;
 use spec::policy::{GroupLimits, Policy};
+use spec::task::registry::registry_of_secret;
 use state::{AccessCommand, AccessRole, AccessTokenRecord, Command};
 use system::clock::now;
 
@@ -172,7 +173,7 @@ pub(crate) fn policies(api: &ApiContext, group: &str) -> ApiResult {
 
 pub(crate) fn secrets(api: &ApiContext) -> Response {
     let state = api.cluster.state();
-    let secrets = state.access.secrets.iter();
+    let secrets = state.access.secrets.iter().filter(|(name, _)| registry_of_secret(name).is_none());
     let secrets =
         secrets.map(|(name, secret)| SecretInfo { name: name.to_string(), changed_at: secret.changed_at });
     response::ok(&SecretList { secrets: secrets.collect() })

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use identity::ClusterKey;
 use routes::htpasswd;
 use spec::limits::SECRET_BYTES_MAX;
+use spec::task::registry::registry_of_secret;
 use state::{
     AccessCommand, AccessRefusal, Command, RefusalReason, SECRETS_LABEL, SecretRecord, secret_group,
     secret_purpose,
@@ -42,6 +43,7 @@ enum Submission {
 
 /// `PUT /v1/secrets/{secretName}`.
 pub(crate) async fn put(api: &ApiContext, name: &str, value: &Bytes) -> ApiResult {
+    check_is_no_login(name)?;
     let key = key_for(api, value)?;
     let _changing = api.access_changes.lock().await;
     let state = api.cluster.unrestricted().state();
@@ -76,8 +78,23 @@ pub(crate) async fn offer(api: &ApiContext, request: &ApiRequest, name: &str, va
     Ok(response::with_warnings(response::ok(&outcome), warnings.as_slice()))
 }
 
+/// `DELETE /v1/secrets/{secretName}`.
+pub(crate) async fn remove(api: &ApiContext, name: &str) -> ApiResult {
+    check_is_no_login(name)?;
+    super::rights::execute(api, AccessCommand::RemoveSecret { name: name.into() }).await
+}
+
+/// Logins for registries are stored as secrets, but have routes of their own.
+fn check_is_no_login(name: &str) -> ApiResult<()> {
+    let Some(registry) = registry_of_secret(name) else { return Ok(()) };
+    Err(ApiError::unprocessable(format!(
+        "This name is reserved for the login for {registry}: use `clusterctl images login` or `images logout`"
+    )))
+}
+
 /// Returns the group of a secret. Answers confirm a guess, so only those get one who could read the value in a task of their own.
 fn own_group(api: &ApiContext, name: &str) -> ApiResult<GroupId> {
+    check_is_no_login(name)?;
     let group =
         secret_group(name).ok_or_else(|| RefusalReason::from(AccessRefusal::InvalidSecret(name.into())))?;
     let own = api.cluster.token_group();

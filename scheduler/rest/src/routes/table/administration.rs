@@ -145,7 +145,7 @@ pub(super) static ROUTES: &[Route] = &[
                 DRY_RUN,
             ]),
         change("DELETE", Barrier, Measured, &[], "Removes a secret.",
-            |call| Box::pin(rights::execute(call.api, AccessCommand::RemoveSecret { name: call.id.into() })))
+            |call| Box::pin(secret_values::remove(call.api, call.id)))
             .with_status(204),
     ]),
     Route::new(Rights, "/v1/audit", always(Operate, Cluster), &[
