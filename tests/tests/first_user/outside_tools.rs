@@ -31,8 +31,8 @@ impl RentedCluster {
         cluster.create_app(&json!({
             "id": "/web", "cmd": format!("exec {} answer \"up_on_port $PORT\n\"", actor.display()), "cpus": 0.01, "mem": 16,
             "instances": 2, "taskKillGracePeriodSeconds": 0, "labels": {"traefik.http.routers.web.rule": "PathPrefix(`/`)"},
-            // The machine keeps its name inside the cluster.
-            "constraints": [["hostname", "IS", MACHINE]],
+            // Both its name and the `host` of its tasks select the machine.
+            "constraints": [["hostname", "IS", MACHINE], ["hostname", "CLUSTER", "127.0.0.1"], ["hostname", "LIKE", "127.*"]],
         }))?;
         cluster.wait_until_running("/web", 2)?;
         Ok(Self { _programs: programs, cluster })

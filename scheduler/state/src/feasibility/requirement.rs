@@ -144,10 +144,26 @@ impl Requirement {
             RequirementKind::Runtime(kind) => info.runtimes.reason_against(*kind).map(Cow::Borrowed),
             RequirementKind::Protocol(_) => Some(Cow::Borrowed(&info.version)),
             RequirementKind::Data { .. } | RequirementKind::HeldData => None,
-            RequirementKind::Attribute(constraint) | RequirementKind::Distribution { constraint, .. } => {
-                field_value(info, &constraint.field)
-            }
+            RequirementKind::Attribute(constraint) => self
+                .named_address(constraint, info)
+                .map(Cow::Owned)
+                .or_else(|| field_value(info, &constraint.field)),
+            RequirementKind::Distribution { constraint, .. } => field_value(info, &constraint.field),
         }
+    }
+
+    /// Returns the agent's address if that is the `host` of its tasks, and a constraint on the host name matches it. Marathon's clients
+    /// take such a value from a task.
+    fn named_address(&self, constraint: &Constraint, info: &AgentInfo) -> Option<String> {
+        if !info.outside.is_name_unknown || !matches!(constraint.field.as_str(), "hostname" | "@hostname") {
+            return None;
+        }
+        let (address, wanted) = (info.ip.to_string(), constraint.value.as_deref());
+        let is_named = match constraint.operator {
+            Operator::Like | Operator::Unlike => self.matches(wanted, &address) == Some(true),
+            _ => wanted == Some(&address),
+        };
+        is_named.then_some(address)
     }
 
     /// Prepares the requirement to be checked against many agents. Otherwise single results are taken from

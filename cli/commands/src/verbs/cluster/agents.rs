@@ -128,14 +128,18 @@ fn devices(agent: &AgentDetails) -> String {
     counts.join("; ")
 }
 
-/// Returns the agent with this id, short id or host name.
+/// Returns the agent with this id, short id, host name or address.
 pub(super) async fn find(master: &MasterClient, name: &str) -> anyhow::Result<AgentDetails> {
     choose(&master.get::<AgentList>("/v2/agents").await?.agents, name).cloned()
 }
 
 fn choose<'a>(agents: &'a [AgentDetails], name: &str) -> anyhow::Result<&'a AgentDetails> {
     let has_id = |agent: &&AgentDetails| agent.id == name || short_agent(&agent.id) == name;
-    let named: Vec<&AgentDetails> = agents.iter().filter(|agent| agent.hostname == name).collect();
+    let mut named: Vec<&AgentDetails> = agents.iter().filter(|agent| agent.hostname == name).collect();
+    if named.is_empty() {
+        // The `host` of a task may be an address.
+        named.extend(agents.iter().filter(|agent| agent.ip == name));
+    }
     match (agents.iter().find(has_id), &named[..]) {
         (None, []) => bail!("there is no agent {name}; `clusterctl agents` lists them"),
         (Some(agent), []) | (None, &[agent]) => Ok(agent),
