@@ -37,6 +37,9 @@ fn one_server_has_a_site_backups_and_alerts_and_grows_to_three_without_a_restart
         assert_eq!(visit("198.51.100.10")?, "hello\n");
         assert_eq!(listed(machines, "tasks", "host")?, ["10.99.0.10"], "no DNS has the name m1");
 
+        machines.shell("clusterctl agents cordon 10.99.0.10; clusterctl agents resume m1")?;
+        machines.on("m1", "ufw status | grep '53.* on docker0'")?;
+
         backups_work(machines, &mut Command::new(&rclone))?;
         let receiver = StandIn::start_on("10.99.0.1:0")?;
         machines.shell(&format!("clusterctl alerts add http://{}/hook --after 1s", receiver.address))?;

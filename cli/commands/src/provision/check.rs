@@ -55,7 +55,7 @@ pub fn run(client: &ClientArgs, open_firewall: bool) -> anyhow::Result<()> {
         )));
     }
     check_cluster(first, &machines, &[], open_firewall)?;
-    let is_reachable = open_ingress_ports(&machines, open_firewall)?;
+    let is_reachable = open_local_ports(&machines, open_firewall)?;
     ensure!(is_reachable, "visitors cannot reach an ingress: run the commands above, or add --open-firewall");
     let ClusterView { agents, masters, .. } = first.view()?;
     for machine in MachineList::of(agents, masters).machines {
@@ -134,33 +134,39 @@ pub fn check_cluster(
     Ok(())
 }
 
-/// Adds the rules that visitors need to reach the ingress of each machine, if a person agrees, and prints them otherwise. Returns
-/// whether none is missing any more.
-pub fn open_ingress_ports(machines: &[Machine], is_agreed: bool) -> anyhow::Result<bool> {
-    let mut changes = Vec::new();
-    for machine in machines.iter().filter(|machine| firewall::missing_ingress_rule(&machine.facts).is_some())
-    {
-        // The rules for the other machines may have opened them just now.
+/// Adds the rules that no probe between the machines misses: for visitors of an ingress, and for the names that containers ask for.
+/// Without a person's consent it only prints them. Returns whether visitors can reach every ingress.
+pub fn open_local_ports(machines: &[Machine], is_agreed: bool) -> anyhow::Result<bool> {
+    let (mut changes, mut is_reachable) = (Vec::new(), true);
+    for machine in machines.iter().filter(|machine| machine.facts.firewall.is_some()) {
+        // The rules for the other machines may have opened some just now.
         let facts = Machine::inspect(&machine.ssh)?.facts;
-        changes.extend(firewall::missing_ingress_rule(&facts).map(|rule| (machine, rule)));
+        let for_visitors = firewall::missing_ingress_rule(&facts);
+        is_reachable &= for_visitors.is_none();
+        let rules = Vec::from_iter(for_visitors.into_iter().chain(firewall::missing_resolver_rule(&facts)));
+        if !rules.is_empty() {
+            changes.push((machine, rules.join(" && ")));
+        }
     }
     if changes.is_empty() {
         return Ok(true);
     }
 
     if !is_agreed {
-        terminal::announce("A firewall keeps visitors from the ingress. These commands let them in:\n");
-        for (machine, rule) in &changes {
-            terminal::announce(&format!("  {}", remote_command(&machine.ssh, rule)));
+        terminal::announce(
+            "A firewall keeps visitors from the ingress, or containers from DNS. These commands let them through:\n",
+        );
+        for (machine, rules) in &changes {
+            terminal::announce(&format!("  {}", remote_command(&machine.ssh, rules)));
         }
         terminal::announce("");
         if require_consent("Run the commands above?", "--open-firewall").is_err() {
-            return Ok(false);
+            return Ok(is_reachable);
         }
     }
-    for_each(&changes, |(machine, rule)| {
-        machine.report("opening the firewall for visitors");
-        machine.ssh.run(rule, &[]).map(drop)
+    for_each(&changes, |(machine, rules)| {
+        machine.report("opening the firewall for visitors and containers");
+        machine.ssh.run(rules, &[]).map(drop)
     })?;
     Ok(true)
 }

@@ -21,6 +21,8 @@ if LC_ALL=C ufw status 2>/dev/null | grep -q '^Status: active'; then
     # Only the verbose list has the ports of a profile such as "Nginx Full".
     LC_ALL=C ufw status verbose | awk '/^Default: allow \(incoming/ || /^Anywhere +ALLOW IN +Anywhere/ { print "rule 1:65535" }
         !/\(v6\)/ && /(ALLOW|LIMIT) IN/ { print "rule " ($1 ~ /[.]/ ? $2 : $1) }'
+    LC_ALL=C ufw status verbose | grep -qE '^Default: allow \(incoming|(^| )(53[^ ]*|Anywhere) on docker0 +ALLOW' ||
+        ip -o -4 address show docker0 2>/dev/null | sed -n 's/.* inet \([0-9.]*\).*/closed-bridge \1/p'
 elif firewall-cmd --state >/dev/null 2>&1; then
     echo "firewall firewalld $(firewall-cmd --zone=trusted --query-interface=gantry-wg 2>/dev/null)"
     for port in $(firewall-cmd --list-ports); do echo "allowed $port"; done

@@ -49,6 +49,12 @@ pub fn missing_ingress_rule(facts: &Facts) -> Option<String> {
     Some(format!("firewall-cmd{change} && firewall-cmd --permanent{change}"))
 }
 
+/// Returns the command that lets containers behind Docker's bridge resolve names, if they can't.
+pub fn missing_resolver_rule(facts: &Facts) -> Option<String> {
+    let bridge = facts.closed_bridge.filter(|_| facts.agent.is_some())?;
+    Some(format!("ufw allow in on docker0 to {bridge} port 53 comment gantry"))
+}
+
 /// Returns a line that turns ufw on for a machine without a firewall, after it has allowed SSH.
 pub fn first_rules(facts: &Facts, peers: &[IpAddr], has_ingress: bool) -> String {
     let ssh = if facts.ssh_ports.is_empty() { &[22][..] } else { &facts.ssh_ports };

@@ -1,6 +1,6 @@
 //! `clusterctl init` and `clusterctl join` over SSH: check all machines, then run `clusterctl install` on each.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -96,21 +96,32 @@ pub fn init(client: &ClientArgs, args: &InitArgs) -> anyhow::Result<()> {
     // With JSON it leaves the test of the tunnels to what follows.
     first.clusterctl(&["-o", "json", "network", "enable"]).context(INCOMPLETE)?;
     installation.verify()?;
-    advise_on_masters(&first.view()?, &machines);
+    let view = first.view()?;
+    advise_on_masters(&view, &machines);
     terminal::announce(&format!(
         "\nThe cluster is ready, and {name} is your current context. If your provider has a firewall, open ports 80 and 443 there.\n\n  \
          clusterctl compose up               deploys a project\n  \
-         clusterctl env                      prints the address, the CA and a token for curl\n  \
          clusterctl ui                       opens the web UI\n  \
          clusterctl backups enable TARGET    saves all data and keys\n  \
          clusterctl alerts add URL           tells you when something fails"
     ));
+    if reaches_api(&view) {
+        terminal::announce(
+            "  clusterctl env                      prints the address, the CA and a token for curl",
+        );
+    }
     if !args.host_dns && !machines.iter().any(|machine| machine.facts.lacks("systemd-resolved")) {
         terminal::announce(
             "\nTasks resolve names such as leader.mesos. For the machines to do so too, repeat this command with --host-dns.",
         );
     }
     Ok(())
+}
+
+/// Whether programs on this computer reach a master without SSH. They don't if its API is on a private network.
+fn reaches_api(view: &ClusterView) -> bool {
+    let address = view.masters.iter().find_map(|master| master.http.as_ref()?.parse().ok());
+    address.is_some_and(|address| TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_ok())
 }
 
 pub fn join(client: &ClientArgs, args: &JoinArgs) -> anyhow::Result<()> {
@@ -206,7 +217,7 @@ impl Installation<'_> {
             let (machines, others) = (inspect(self.machines)?, inspect(self.others)?);
             check::check_cluster(self.first, &machines, &others, self.wishes.options.open_firewall)?;
             // The cluster works without visitors, and people may want to deploy before they let them in.
-            check::open_ingress_ports(&machines, self.wishes.options.open_firewall)?;
+            check::open_local_ports(&machines, self.wishes.options.open_firewall)?;
             machines.iter().for_each(|machine| machine.report("ready"));
             anyhow::Ok(())
         };

@@ -43,6 +43,8 @@ pub struct Facts {
     pub ports_with_rules: Vec<RangeInclusive<u16>>,
     /// Where visitors reach the installed ingress.
     pub ingress_ports: Vec<u16>,
+    /// The machine's address on Docker's bridge, if ufw keeps containers from asking the agent's resolver there.
+    pub closed_bridge: Option<IpAddr>,
     pub ssh_ports: Vec<u16>,
     /// The minor version of glibc 2, if that is its C library.
     pub glibc: Option<u32>,
@@ -101,6 +103,7 @@ impl Facts {
                     let address = value.parse::<SocketAddr>().ok().filter(|at| !at.ip().is_loopback());
                     facts.ingress_ports.extend(address.map(|at| at.port()));
                 }
+                "closed-bridge" => facts.closed_bridge = value.parse().ok(),
                 "glibc" => facts.glibc = value.split('.').nth(1).and_then(|minor| minor.parse().ok()),
                 "ssh-port" => facts.ssh_ports.extend(value.parse::<u16>()),
                 "volumes-on" => facts.volumes_file_system = text,
