@@ -206,8 +206,16 @@ fn proof_reason(app: &ListedApp) -> Option<String> {
     let is_over = app.deployments.as_ref().is_some_and(Vec::is_empty);
     let seconds = app.definition.upgrade_strategy.min_healthy_seconds;
     let seconds = seconds.unwrap_or(ReleaseOptions::MIN_HEALTHY_SECONDS.into());
-    (is_over && app.proven == Some(false) && runs_all_tasks(app) && seconds > 0)
-        .then(|| format!("tasks must stay up for at least {seconds} s (`minHealthySeconds`)"))
+    if !is_over || app.proven != Some(false) || !runs_all_tasks(app) {
+        return None;
+    }
+    if has_health_checks(app) && !has_healthy_tasks(app) {
+        return Some(format!(
+            "not all tasks are healthy; `clusterctl status {}` says why",
+            app.definition.id
+        ));
+    }
+    (seconds > 0).then(|| format!("tasks must stay up for at least {seconds} s (`minHealthySeconds`)"))
 }
 
 /// Whether an app has health checks.
