@@ -7,7 +7,7 @@ pub mod system_resolver;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, bail, ensure};
@@ -104,14 +104,17 @@ pub fn in_namespace(body: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::R
     Ok(())
 }
 
-/// Runs a test in namespaces with so many Debian machines. `m3` accepts SSH only from `m1`.
+/// Runs a test in namespaces with so many Debian machines. `m3` accepts SSH only from `m1`. `GANTRY_TESTED_PROGRAM`
+/// names another `clusterctl` than that of this build.
 pub fn on_ssh_machines(
     count: u8,
     body: impl FnOnce(&SshMachines) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     SshMachines::download()?;
     in_namespace(|scratch| {
-        let machines = SshMachines::boot(count, &programs_dir()?.join("clusterctl"), scratch)?;
+        let built = programs_dir()?.join("clusterctl");
+        let program = std::env::var_os("GANTRY_TESTED_PROGRAM").map_or(built, PathBuf::from);
+        let machines = SshMachines::boot(count, &program, scratch)?;
         if count >= 3 {
             machines.shell("printf 'Host m3\nProxyJump m1\n' >>.ssh/config")?;
             machines.on("m3", "iptables -A INPUT -p tcp --dport 22 ! -s 10.99.0.10 -j REJECT")?;

@@ -8,6 +8,7 @@ use gantry_tests::{SshMachines, on_ssh_machines};
 use harness::{Daemon, S3Server, wait_until};
 
 use super::{NAMES, PROJECT, assert_fails, listed};
+use crate::documentation::import_busybox;
 use crate::notifications::stand_in::StandIn;
 
 /// The laptop has the bucket.
@@ -37,9 +38,6 @@ fn one_server_has_a_site_backups_and_alerts_and_grows_to_three_without_a_restart
         assert_eq!(visit("198.51.100.10")?, "hello\n");
         assert_eq!(listed(machines, "tasks", "host")?, ["10.99.0.10"], "no DNS has the name m1");
 
-        machines.shell("clusterctl agents cordon 10.99.0.10; clusterctl agents resume m1")?;
-        machines.on("m1", "ufw status | grep '53.* on docker0'")?;
-
         backups_work(machines, &mut Command::new(&rclone))?;
         let receiver = StandIn::start_on("10.99.0.1:0")?;
         machines.shell(&format!("clusterctl alerts add http://{}/hook --after 1s", receiver.address))?;
@@ -55,6 +53,29 @@ fn one_server_has_a_site_backups_and_alerts_and_grows_to_three_without_a_restart
         assert_eq!(listed(machines, "agents", "hostname")?, NAMES);
         assert_eq!(visit("198.51.100.12")?, "hello\n");
         assert_eq!(listed(machines, "tasks", "id")?, tasks);
+
+        machines.shell("clusterctl agents cordon 10.99.0.10; clusterctl agents resume m1")?;
+        machines.on("m1", "ufw status | grep '53.* on docker0'")?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_debian_12_server_runs_the_readmes_app() -> anyhow::Result<()> {
+    SshMachines::download()?;
+    let system = SshMachines::download_debian_12()?;
+    on_ssh_machines(1, |machines| {
+        machines.reinstall(&system)?;
+        assert!(machines.on("m1", "cat /etc/debian_version")?.starts_with("12."));
+        machines.shell("clusterctl init ssh://root@m1")?;
+
+        let _image = import_busybox("busybox")?;
+        let readme = fs::read_to_string(harness::cargo::root().join("README.md"))?;
+        let (_, rest) = readme.split_once("cat > web.json <<'END'\n").context("the README has no app")?;
+        fs::write(machines.home.join("web.json"), rest.split("END\n").next().unwrap_or_default())?;
+        machines.shell("clusterctl deploy --push web.json")?;
+        let page = machines.shell("clusterctl exec /web -- sh -c 'wget -qO- web.marathon.mesos:$PORT'")?;
+        assert!(page.starts_with("hello from port"), "{page}");
         Ok(())
     })
 }
@@ -89,7 +110,8 @@ fn print_footprint(machines: &SshMachines, when: &str) -> anyhow::Result<()> {
     let script = r#"for unit in gantry-master gantry-agent docker containerd; do
             pids=$(find /sys/fs/cgroup/system.slice/$unit.service -name cgroup.procs | xargs cat)
             for pid in $pids; do cat /proc/$pid/smaps_rollup; done | awk -v unit=$unit '/^Pss:/ { kib += $2 } END { print int(kib / 1024) " MiB of memory: " unit }'
-        done; du -smL /usr/local/bin/clusterctl /var/lib/gantry/ /var/lib/gantry-agent/ | sed 's/\t/ MiB of disk: /'"#;
+        done; du -smL /usr/local/bin/clusterctl /var/lib/gantry/ /var/lib/gantry-agent/ | sed 's/\t/ MiB of disk: /'
+        for unit in gantry-master gantry-agent; do grep VmHWM /proc/$(systemctl show --value -p MainPID $unit)/status | sed "s/$/: $unit/"; done"#;
     println!("{when}:\n{}", machines.on("m1", script)?);
     Ok(())
 }

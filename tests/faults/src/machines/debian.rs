@@ -50,7 +50,23 @@ impl SshMachines {
             ("mkfs.ext4", "e2fsprogs"),
             ("pgrep", "procps"),
         ])?;
-        unpacked_system()
+        unpacked_system("trixie", PACKAGES)
+    }
+
+    /// Returns a system of Debian 12, for [`Self::reinstall`]. The first call needs a network too.
+    pub fn download_debian_12() -> anyhow::Result<PathBuf> {
+        // Its docker.io includes the command.
+        unpacked_system("bookworm", &PACKAGES.replace("docker-cli,", ""))
+    }
+
+    /// Replaces all machines by new ones with another system.
+    pub fn reinstall(&self, system: &Path) -> anyhow::Result<()> {
+        self.names.iter().try_for_each(|name| self.shell(&format!("machine {name} off")).map(drop))?;
+        fs::remove_file(self.home.join("system"))?;
+        symlink(system, self.home.join("system"))?;
+        self.names
+            .iter()
+            .try_for_each(|name| self.shell(&format!("machine {name} new; machine {name} on")).map(drop))
     }
 
     /// Boots machines in a [fault namespace](crate::namespace). The laptop gets `program` as its `clusterctl`.
@@ -129,11 +145,11 @@ impl Drop for SshMachines {
     }
 }
 
-fn unpacked_system() -> anyhow::Result<PathBuf> {
+fn unpacked_system(suite: &str, included: &str) -> anyhow::Result<PathBuf> {
     fs::create_dir_all(cargo::root().join("target"))?;
     let turn = File::create(cargo::root().join("target/ssh-machines.lock"))?;
     turn.lock()?;
-    let assemble = || debian::system_of("trixie", PACKAGES);
+    let assemble = || debian::system_of(suite, included);
     packages::download(|| assemble().map(drop))?;
     let archive = assemble()?;
     let system = archive.with_extension("");
