@@ -150,7 +150,13 @@ fn a_groups_login_comes_from_the_laptop_and_reaches_a_later_machine_but_no_other
         )?;
         cluster.wait_until_running("/shop/later", 1)?;
 
-        clusterctl(&format!("images logout {REGISTRY} --group /shop"))?.expect(0)?;
+        let page = http::tcp(cluster.http(), "GET", "/ui/secrets", &[])?.body;
+        let logout = format!("images logout --group /shop {REGISTRY}");
+        assert!(
+            page.contains(&format!("/v1/registry-logins/{REGISTRY}?group=/shop")) && page.contains(&logout),
+            "{page}"
+        );
+        clusterctl(&logout)?.expect(0)?;
         assert_eq!(cluster.get("/v1/registry-logins")?["logins"], json!([]));
         Ok(())
     })

@@ -120,14 +120,9 @@ fn login_row(context: &PageContext<'_>, name: &str, secret: &SecretRecord) -> Op
     let (registry, group) = (registry_of_secret(name)?, state::secret_group(name)?);
     let effect =
         "Running tasks stay, but agents can no longer pull private images from this registry for the group.";
-    let removal = Action::removal(
-        "Remove",
-        effect,
-        format!("/v1/secrets/{name}"),
-        "clusterctl secrets remove",
-        name,
-        false,
-    );
+    let url = format!("/v1/registry-logins/{registry}?group={group}");
+    let verb = format!("clusterctl images logout --group {group}");
+    let removal = Action::removal("Remove", effect, url, &verb, &registry, false);
     let cells = vec![
         html! { (registry) },
         html! { (group) },
