@@ -76,6 +76,7 @@ fn every_verb_teaches_by_an_example() {
     CommandResult::without_cluster(&["help", "--all"]).expect_exit(0, &VERBS, &[]);
     let short =
         CommandResult::without_cluster(&["--help"]).expect_exit(0, &["Job commands:", "--master"], &[]);
+    assert!(["Marathon", "$PORT", "DNS"].iter().all(|word| short.out.contains(word)), "{short}");
     assert!(!short.out.contains("log-shipping"), "{short}");
     CommandResult::without_cluster(&["deplyo"]).expect_exit(2, &[], &["deploy"]);
     CommandResult::without_cluster(&["ps"]).expect_exit(2, &[], &["`clusterctl tasks`"]);

@@ -1,4 +1,4 @@
-//! Fuzz targets for what users write: app documents, updates of them, jobs, and label selectors.
+//! Fuzz targets for what users write: app documents, updates of them, jobs, label selectors, and names of registries.
 
 use std::sync::{Arc, LazyLock};
 
@@ -118,6 +118,21 @@ pub(crate) fn deployments() -> Vec<Vec<u8>> {
         .map(|document| document.as_bytes().to_vec())
         .chain([EXAMPLE_APPS.concat().into(), changed.concat().into()])
         .collect()
+}
+
+/// Parses the name of a registry, which must come back from the name of its login's secret.
+pub(crate) fn registry(input: &[u8]) {
+    use spec::task::registry::{login_secret, parse_registry, registry_of_secret};
+
+    let Some(registry) = std::str::from_utf8(input).ok().and_then(parse_registry) else { return };
+    assert_eq!(parse_registry(&registry).as_ref(), Some(&registry));
+    assert_eq!(registry_of_secret(&login_secret(&base::ids::GroupId::root(), &registry)), Some(registry));
+}
+
+pub(crate) fn registries() -> Vec<Vec<u8>> {
+    ["ghcr.io", "https://index.docker.io/v1/", "Registry.example.com:5000/"]
+        .map(|text| text.as_bytes().to_vec())
+        .into()
 }
 
 /// Parses a label selector and matches it against labels.

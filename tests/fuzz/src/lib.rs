@@ -47,6 +47,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "slurm", run: slurm_commands::script_or_options, examples: slurm_commands::examples },
     FuzzTarget { name: "group", run: groups::group, examples: groups::examples },
     FuzzTarget { name: "rest", run: rest::requests, examples: rest::examples },
+    FuzzTarget { name: "registry", run: documents::registry, examples: documents::registries },
     FuzzTarget { name: "selector", run: documents::selector, examples: documents::selectors },
     FuzzTarget { name: "route-rules", run: route_rules::read, examples: route_rules::examples },
     FuzzTarget { name: "dns-query", run: dns_messages::query, examples: dns_messages::queries },

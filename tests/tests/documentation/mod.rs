@@ -179,7 +179,9 @@ fn as_member_of_docker_group(command: &mut Command, binary_dir: &Path, home: &Pa
     const NOBODY: u32 = 65534;
 
     fs::copy(binary_dir.join("clusterctl"), home.join("clusterctl"))?;
-    chown(home, Some(NOBODY), Some(NOBODY))?;
+    for path in [home.to_owned(), home.join("clusterctl"), home.join("commands.sh")] {
+        chown(path, Some(NOBODY), Some(NOBODY))?;
+    }
     let docker_group = fs::metadata(docker::socket())?.gid();
     command.args([
         "setpriv",

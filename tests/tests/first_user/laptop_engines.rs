@@ -1,6 +1,8 @@
 //! `clusterctl dev` with Docker as laptops have it, or without any. Debian's Engine imitates the others.
 
 use std::fs;
+use std::io::{self, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -76,12 +78,11 @@ fn docker_desktop_runs_an_app_of_the_host_network_with_its_port_published() -> a
 #[test]
 fn dockers_snap_gets_the_files_of_a_task_although_it_has_a_tmp_of_its_own() -> anyhow::Result<()> {
     in_namespace(|scratch| {
-        // Only this namespace sees /var/snap and the home directory.
-        let folders = "mount -t tmpfs var /var; ln -s /run /var/run; mkdir -p /var/snap/docker; mount -t tmpfs home /home";
-        run_command(Command::new("sh").args(["-ec", folders]))?;
-        let home = Path::new("/home");
-        let _engine =
-            start_engine_after("mount -t tmpfs snap /tmp", Path::new("/var/snap/docker/common"), home)?;
+        // Like /home, a snap sees /media, and no checkout is there.
+        run_command(Command::new("mount").args(["-t", "tmpfs", "home", "/media"]))?;
+        let home = Path::new("/media");
+        let own_folders = "mount -t tmpfs snap /tmp; mount -t tmpfs snap /var; ln -s /run /var/run; mkdir -p /var/snap/docker";
+        let _engine = start_engine_after(own_folders, Path::new("/var/snap/docker/common"), home)?;
         let image = TestImage::named("snap");
         let programs = ["sleep", "cat"].map(|name| docker::which(name).unwrap_or_else(|| scratch.join(name)));
         docker::create_image_of_programs(&image.0, &programs)?;
@@ -111,4 +112,24 @@ fn a_container_without_any_docker_fails_early_and_says_so() -> anyhow::Result<()
     assert!(said.contains("Docker") && !said.contains("placement requirements"), "{said}");
     assert!(!said.contains("--timeout"), "it has not waited that long: {said}");
     cluster.remove_all()
+}
+
+/// A script takes `/ping` for the sign that `dev` is ready, and its agent may come a moment later.
+#[test]
+fn the_lookup_of_an_image_waits_for_the_first_agent() -> anyhow::Result<()> {
+    let image = TestImage::new("actor", "early")?;
+    let cluster = ProcessCluster::new()?;
+    let _master = cluster.master()?;
+
+    let path = format!("/v1/image-lookups/web?image={}", image.0);
+    let mut early = TcpStream::connect(cluster.http())?;
+    write!(
+        early,
+        "POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+    )?;
+    let _agent = cluster.agent("agent-1", "docker")?;
+
+    let answer = io::read_to_string(early)?;
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    Ok(())
 }

@@ -86,6 +86,10 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
     receiver.wait_for("/discord", "@everyone")?;
     let alert = receiver.wait_for("/shop", "clusterctl status /shop/stuck")?;
     assert!(alert.body.contains(&format!("{https}/ui/app/shop/stuck")), "{alert:?}");
+    let cluster_id =
+        cluster.get("/v2/agents")?["agents"][0]["id"].as_str().context("no agent")?[..36].parse()?;
+    let name = spec::primitives::cluster_label::cluster_name(cluster_id);
+    assert!(alert.body.contains(&format!("[Gantry on {name}]")), "no machine names the cluster: {alert:?}");
     let script = "import hmac, sys; print(hmac.new(*map(str.encode, sys.argv[1:]), 'sha256').hexdigest())";
     let signed = format!("{}.{}", alert.headers["gantry-timestamp"], alert.body);
     let signature = output_of(Command::new("python3").args([

@@ -97,14 +97,17 @@ impl LocalImage {
         self.main[key].as_array().into_iter().flatten().filter_map(Value::as_str)
     }
 
-    /// Reads the image. It is saved by its id, so the archive has no tag that a load would set on an agent.
-    ///
-    /// The classic store loads only the platform that `manifest.json` names, which is this machine's. So of an image with several,
-    /// only that for the `architecture` of the agents is saved, if they have a common one.
-    pub async fn save(&self, architecture: Option<&str>) -> anyhow::Result<Scan> {
-        let id = self.id().to_owned();
+    /// Returns the option of `docker image save` that selects the agents' platform, if the image has several. The classic store loads
+    /// only the one that `manifest.json` names, which otherwise is this machine's.
+    fn platform_option(&self, architecture: Option<&str>) -> Option<String> {
         let is_variant = |name: &&str| self.variants.iter().any(|variant| variant["Architecture"] == *name);
-        let platform = architecture.filter(is_variant).map(|name| format!("--platform=linux/{name}"));
+        architecture.filter(is_variant).map(|name| format!("--platform=linux/{name}"))
+    }
+
+    /// Reads the image, for the `architecture` of the agents if they have a common one. It is saved by its id, so the archive has no tag
+    /// that a load would set on an agent.
+    pub async fn save(&self, architecture: Option<&str>) -> anyhow::Result<Scan> {
+        let (id, platform) = (self.id().to_owned(), self.platform_option(architecture));
         system::tasks::spawn_blocking(move || {
             let no_room = "cannot buffer the image in the temporary directory (TMPDIR)";
             let spool = tempfile::tempfile().context(no_room)?;
@@ -203,6 +206,16 @@ mod tests {
             assert!(other[0] != first[0] && other[1] != first[1]);
         }
         assert_eq!(id("RootFS", json!({})), [None, None]);
+    }
+
+    #[test]
+    fn an_image_with_several_platforms_is_saved_for_that_of_the_agents() {
+        let [arm, x86] = ["arm64", "amd64"].map(|name| json!({"Architecture": name}));
+        let both = LocalImage { main: arm.clone(), variants: vec![arm, x86.clone()] };
+        assert_eq!(both.platform_option(Some("amd64")).as_deref(), Some("--platform=linux/amd64"));
+        assert_eq!(both.platform_option(None), None);
+        // An older Docker doesn't know the option.
+        assert_eq!(LocalImage { main: x86, variants: Vec::new() }.platform_option(Some("amd64")), None);
     }
 
     #[test]

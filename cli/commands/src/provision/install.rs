@@ -364,7 +364,7 @@ impl Installation<'_> {
         .context(INCOMPLETE)?;
         for_each(&lacking, |machine| {
             machine.report("installing packages");
-            machine.ssh.run(include_str!("packages.sh"), &[]).map(drop)
+            machine.ssh.run(include_str!("packages.sh"), &[machine.facts.docker_rpm()]).map(drop)
         })
         .context(INCOMPLETE)
     }

@@ -136,6 +136,11 @@ impl Facts {
         self.missing_tools.iter().any(|missing| missing == tool)
     }
 
+    /// Returns the package with Docker, for `dnf`. On Fedora, `docker` may be Podman.
+    pub fn docker_rpm(&self) -> &'static str {
+        if self.systems.iter().any(|system| system == "amzn") { "docker" } else { "moby-engine" }
+    }
+
     /// Returns what keeps this machine out of a cluster with `first`, whichever address it gets.
     pub fn problems(&self, first: &Self) -> Vec<String> {
         let needed = ["systemd", "ip", "ss", "sha256sum"].into_iter().filter(|tool| self.lacks(tool));

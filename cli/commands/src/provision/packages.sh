@@ -1,4 +1,4 @@
-# Installs Docker and nftables from the distribution, where they are missing.
+# Installs Docker and nftables from the distribution, where they are missing. $1 is what dnf calls Docker there.
 need() { command -v "$1" >/dev/null || echo "$2"; }
 # A package manager that writes to a cut connection would die halfway.
 quietly() { output=$("$@" 2>&1) || { echo "$output" >&2; exit 1; }; }
@@ -15,9 +15,6 @@ if command -v apt-get >/dev/null; then
     ! apt-cache show docker-cli 2>/dev/null | grep -q '^Source: docker.io' || docker="docker-cli $docker"
     quietly apt-get install -y -o DPkg::Lock::Timeout=300 $(need docker "$docker") $(need nft nftables)
 else
-    # On Red Hat systems the package `docker` is Podman.
-    docker=moby-engine
-    ! grep -Eqx 'ID="?amzn"?' /etc/os-release || docker=docker
-    quietly dnf install -y $(need docker $docker) $(need nft nftables)
+    quietly dnf install -y $(need docker "$1") $(need nft nftables)
 fi
 timeout 60 docker version >/dev/null 2>&1 || quietly systemctl enable --now docker

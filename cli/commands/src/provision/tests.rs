@@ -167,3 +167,9 @@ fn a_dynamic_program_needs_the_glibc_that_it_names() {
     assert_eq!(super::binary::needed_glibc(b"\x7fELF"), None);
     assert_eq!(facts("glibc 2.36").glibc, Some(36));
 }
+
+#[test]
+fn each_distribution_gets_its_own_package_of_docker() {
+    let packages = ["system amzn, system fedora", "system fedora"].map(|lines| facts(lines).docker_rpm());
+    assert_eq!(packages, ["docker", "moby-engine"]);
+}

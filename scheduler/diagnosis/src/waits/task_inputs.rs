@@ -87,9 +87,30 @@ mod tests {
 
     use serde_json::json;
     use state::SecretRecord;
-    use state::testing::fixture::{add_app, app, app_id};
+    use state::testing::fixture::{add_agent, add_app, add_task, app, app_id, info};
 
     use super::*;
+
+    #[test]
+    fn a_member_of_ps_lite_that_was_replaced_alone_is_told_to_restart_together() {
+        let warnings = |restarts_together: bool, incarnation: u32| {
+            let mut state = State::default();
+            let agent = add_agent(&mut state, info("a", ""));
+            let member = app("/scheduler", json!({"env": {"DMLC_ROLE": "scheduler"}}));
+            let member = add_app(&mut state, spec::App { restart_together: restarts_together, ..member });
+            let first = add_task(&mut state, &member, &agent, &[]);
+            let mut task = state::Task::clone(&state.tasks[&first]);
+            task.id.incarnation = incarnation;
+            if task.id != first {
+                state::testing::fixture::put_task(&mut state, task);
+            }
+            input_warnings(&state, &state.apps[&member.id]).concat()
+        };
+        assert!(warnings(false, 2).contains("restartTogether"));
+        assert!(
+            !warnings(false, 1).contains("restartTogether") && !warnings(true, 2).contains("restartTogether")
+        );
+    }
 
     #[test]
     fn a_secret_is_named_once_it_is_removed() {

@@ -172,6 +172,11 @@ pub fn add_task(state: &mut State, app: &Arc<App>, agent: &AgentId, host_ports: 
     id
 }
 
+/// Adds a task as it is.
+pub fn put_task(state: &mut State, task: Task) {
+    state.insert_task(task);
+}
+
 /// Sets the quota of a group from its document.
 pub fn set_quota(state: &mut State, group: &str, document: &Value) {
     let quota = spec::quota::Quota::create(document).expect("a quota");

@@ -76,6 +76,14 @@ fn containers_get_parts_of_the_machine_only_if_allowed() {
 }
 
 #[test]
+fn the_advice_for_an_app_outside_any_group_opens_a_path_to_that_app_alone() {
+    let container = json!({"docker": {"image": "sw2v"}, "volumes": host_volume("/mnt/dcos", "/data")});
+    let app = app::create(&json!({"id": "/worker", "container": container}), &Features::default()).unwrap();
+    let found = Policy::strict().violations(&app);
+    assert!(found[0].message.contains(" set /worker --host-path"), "{found:?}");
+}
+
+#[test]
 fn commands_without_an_image_do_not_become_root() {
     for (document, path) in [
         (json!({}), None),
