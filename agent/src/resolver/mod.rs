@@ -374,7 +374,8 @@ async fn listen_on_any_loopback(
 ) -> Result<Option<(IpAddr, ResolverSockets)>, Option<String>> {
     let candidates = LOOPBACKS.map(|last| IpAddr::from(Ipv4Addr::new(127, 0, 1, last)));
     for ip in last.into_iter().chain(candidates) {
-        match opener.bind_or_join(ip, holder.filter(|_| last == Some(ip))).await {
+        let holder = if last == Some(ip) { holder } else { None };
+        match opener.bind_or_join(ip, holder).await {
             Ok(sockets) => return Ok(Some((ip, sockets))),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 return Err(Some(complain(ip, &error)));

@@ -161,7 +161,7 @@ impl Handler for MasterNames {
         if !zone.contains(&query.name) {
             if Zone::may_answer_outside(query.kind) {
                 let is_answering = self.is_answering(query.accepts_stale());
-                if let Some(found) = zone.lookup_outside(&query.name, query.kind).filter(|_| is_answering) {
+                if is_answering && let Some(found) = zone.lookup_outside(&query.name, query.kind) {
                     return Some(answer::encode(query, &found, via));
                 }
                 if !is_answering && !query.recursion_desired {
