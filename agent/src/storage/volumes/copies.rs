@@ -118,10 +118,15 @@ impl Volumes {
         if let Some(name) = names.iter().find(|name| !is_there(name)) {
             return Err(io::Error::other(format!("the copy has no volume named `{name}`")));
         }
+        self.rename_as(directory, to, &CopyLabel { key: Some(to.clone()), ..CopyLabel::default() })
+    }
+
+    /// Gives a copy another key and another label.
+    pub(super) fn rename_as(&self, directory: &Path, to: &VolumeKey, label: &CopyLabel) -> io::Result<()> {
         self.exclusively(directory, || {
             self.replay(directory, &mut CopyProgress::default())?;
             let target = self.path(to);
-            self.finish_copy(to)?;
+            self.write_label(&target, label)?;
             if let Ok(runtime) = fs::read_link(runtime_record(directory)) {
                 std::os::unix::fs::symlink(runtime, runtime_record(&target))?;
             }

@@ -1,6 +1,6 @@
 //! Answers the calls that bring a mirror to a new snapshot, on its source and on its target.
 //!
-//! A snapshot travels as a line of JSON, and then the manifest and the new blocks of each volume that has changed. In the compact
+//! A snapshot travels as a line of JSON, and then the manifest, the moved files and the new blocks of each volume that has changed. In the compact
 //! form, a manifest is its difference from the last one, a block may be only its changed pages, and all but the line is one zstd frame.
 
 use std::io::{self, BufRead, Read, Write};
@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 
 use base::ids::TreeId;
 use base::limits::MANIFEST_BYTES_MAX;
-use blobs::{Capture, Tree};
+use blobs::moves::FileMove;
+use blobs::{Baseline, Capture, Scan, Tree, edits};
 use serde::{Deserialize, Serialize};
 use spec::task::volumes::VolumeKey;
+use std::sync::Arc;
 use transfer::{MirrorCall, MirrorRequest, SnapshotReceipt, TransferBody, TransferError, TransferResult};
 
 use super::Volumes;
@@ -35,6 +37,29 @@ struct VolumeHead {
     baseline: TreeId,
     /// 0 if the volume equals the baseline.
     manifest_bytes: usize,
+    /// Whether a list of moved files follows the manifest.
+    #[serde(default)]
+    has_moves: bool,
+}
+
+/// What a snapshot sends of a volume that has changed.
+struct VolumeChanges {
+    manifest: Vec<u8>,
+    moves: Vec<FileMove>,
+    /// The mirror after those moves.
+    base: Arc<Baseline>,
+    new: Arc<Baseline>,
+    staged: Scan,
+}
+
+impl VolumeChanges {
+    fn write(&self, is_compact: bool, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(&self.manifest)?;
+        if !self.moves.is_empty() {
+            out.write_all(&edits::encode(&self.moves)?)?;
+        }
+        blobs::send_changes(&self.base, &self.new, &self.staged, is_compact, out)
+    }
 }
 
 /// Answers a call. `is_in_use`: a task that has to have ended for it may still run.
@@ -81,6 +106,10 @@ pub(crate) async fn answer(
         MirrorCall::Receive(keys) => {
             TransferBody::json(&body.read_by(move |input| receive(disk.volumes(), &keys, input)).await?)
         }
+        MirrorCall::Reuse { mirror, earlier } => {
+            blocking(move || disk.volumes().reuse_for_mirror(&mirror, &earlier)).await?;
+            TransferBody::default()
+        }
         MirrorCall::Promote(key) => {
             blocking(move || disk.volumes().promote(&key)).await?;
             TransferBody::default()
@@ -95,10 +124,23 @@ fn send(snapshots: &Snapshots, request: &MirrorRequest, out: &mut dyn Write) -> 
     let baseline =
         |key| volumes.baseline(key)?.ok_or_else(|| try_again("the agent has lost track of the mirror"));
     let baselines = keys.iter().map(baseline).collect::<io::Result<Vec<_>>>()?;
-    let begun = keys.iter().zip(&baselines).map(|(key, old)| {
-        volumes.begin_capture(key, |source, staging| Capture::new(source, staging, Some(old.clone())))
-    });
-    let (mut captures, _staging): (Vec<_>, Vec<_>) = begun.collect::<io::Result<_>>()?;
+
+    let (mut captures, mut all_moves, mut staging_dirs) = (Vec::new(), Vec::new(), Vec::new());
+    for (key, old) in keys.iter().zip(&baselines) {
+        let mut moves = Vec::new();
+        let (capture, staging) = volumes.begin_capture(key, |source, staging| {
+            if !request.takes_moves {
+                return Capture::new(source, staging, Some(old.clone()));
+            }
+            let capture;
+            (capture, moves) = Capture::with_moves(source, staging, old.clone())?;
+            Ok(capture)
+        })?;
+        captures.push(capture);
+        all_moves.push(moves);
+        staging_dirs.push(staging);
+    }
+
     let pause = match captures.iter().all(Capture::is_unchanged) {
         true => Pause { began_at: called_at, length: Duration::ZERO, strain: None },
         false => snapshots.capture(&keys, &mut captures, Duration::from_millis(request.pause_millis_max))?,
@@ -111,7 +153,8 @@ fn send(snapshots: &Snapshots, request: &MirrorRequest, out: &mut dyn Write) -> 
     };
     let mut head = SnapshotHead { receipt, volumes: Vec::new(), is_compact: false };
     let mut changes = Vec::new();
-    for ((key, old), capture) in keys.iter().zip(baselines).zip(captures) {
+    for (((key, old), capture), moves) in keys.iter().zip(baselines).zip(captures).zip(all_moves) {
+        let base = capture.baseline().unwrap_or_else(|| old.clone());
         let ((new, staged), old_manifest) = (capture.into_blocks()?, old.tree.encode());
         let manifest = match new.tree == old.tree {
             true => Vec::new(),
@@ -125,18 +168,22 @@ fn send(snapshots: &Snapshots, request: &MirrorRequest, out: &mut dyn Write) -> 
             head.receipt.bytes +=
                 manifest.len() as u64 + blocks.iter().map(|block| u64::from(block.bytes)).sum::<u64>();
         }
-        head.volumes
-            .push(VolumeHead { baseline: Tree::id_of(&old_manifest), manifest_bytes: manifest.len() });
+        head.volumes.push(VolumeHead {
+            baseline: Tree::id_of(&old_manifest),
+            manifest_bytes: manifest.len(),
+            has_moves: !manifest.is_empty() && !moves.is_empty(),
+        });
+
         // If the mirror does not get it, the leader finds that the two differ.
-        changes.push((manifest, old, volumes.set_baseline(key, new), staged));
+        let new = volumes.set_baseline(key, new);
+        if !manifest.is_empty() {
+            changes.push(VolumeChanges { manifest, moves, base, new, staged });
+        }
     }
+
     writeln!(out, "{}", serde_json::to_string(&head)?)?;
-    let write_changes = |out: &mut dyn Write| {
-        changes.iter().try_for_each(|(manifest, old, new, staged)| {
-            out.write_all(manifest)?;
-            blobs::send_changes(old, new, staged, head.is_compact, &mut *out)
-        })
-    };
+    let write_changes =
+        |out: &mut dyn Write| changes.iter().try_for_each(|volume| volume.write(head.is_compact, out));
     if !head.is_compact {
         return write_changes(out).and_then(|()| out.flush());
     }
@@ -160,10 +207,12 @@ fn receive(volumes: &Volumes, keys: &[VolumeKey], input: &mut dyn BufRead) -> io
     for (key, volume) in keys.iter().zip(&head.volumes) {
         let mut bytes = vec![0; volume.manifest_bytes.min(MANIFEST_BYTES_MAX)];
         changes.read_exact(&mut bytes)?;
+        let moves = if volume.has_moves { edits::decode(&mut changes)? } else { Vec::new() };
         journal.add(
             key,
             volume.baseline,
             SentManifest { bytes, is_difference: head.is_compact },
+            moves,
             &mut changes,
         )?;
     }

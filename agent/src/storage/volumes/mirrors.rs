@@ -10,22 +10,25 @@ use std::path::{Path, PathBuf};
 
 use base::ids::TreeId;
 use base::limits::MANIFEST_BYTES_MAX;
+use blobs::moves::{self, FileMove};
 use blobs::{FrameFile, Tree, WriteOptions};
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::CopyLabel;
 use system::disk_space::DiskSpace;
 use system::files;
-use tracing::warn;
+use tracing::{info, warn};
 use transfer::MirrorContent;
 
 use super::copies::read_label;
 use super::transfer_calls::{COMPRESSION_LEVEL, CopyProgress, growth, restarted};
 use super::{ScratchDir, Volumes, check_not_superseded, locked};
-use crate::host::free_space::SpaceGuard;
+use crate::host::free_space::{SpaceGuard, SpaceNeed};
 
 /// The extension of a committed journal. It has a manifest with the name of each mirror, and a file of blocks beside that.
 const JOURNAL: &str = "journal";
 const BLOCKS: &str = "blocks";
+/// The directory beside those that has the files which the snapshot moves, if any.
+const MOVED: &str = "moved";
 /// A window of this size spans two manifests.
 const WINDOW_LOG_MAX: u32 = MANIFEST_BYTES_MAX.ilog2() + 1;
 
@@ -46,6 +49,28 @@ impl Volumes {
             true => Ok(MirrorContent::Incomplete),
             false => Ok(MirrorContent::Snapshot(content(&directory, &mut progress)?.id())),
         }
+    }
+
+    /// Begins a new mirror with the files of an `earlier` copy, all of whose writes the volume has. A copy that tasks have used is
+    /// given up for that only if the disk has no room for both.
+    pub(crate) fn reuse_for_mirror(&self, key: &VolumeKey, earlier: &str) -> io::Result<()> {
+        if self.path(key).try_exists()? {
+            return Ok(());
+        }
+        let earlier = self.listed(earlier)?;
+        let bytes = locked(&self.contents).get(&earlier).map_or(0, |content| content.bytes);
+        if !read_label(&earlier).is_mirror && self.check_room(SpaceNeed { bytes, files: 0 }).is_ok() {
+            return Ok(());
+        }
+
+        info!(mirror = %key, earlier = %earlier.display(), "a new mirror begins with the files of an earlier copy");
+        let label = CopyLabel {
+            key: Some(key.clone()),
+            is_incomplete: true,
+            is_mirror: true,
+            ..CopyLabel::default()
+        };
+        self.rename_as(&earlier, key, &label)
     }
 
     /// Returns what a mirror contains.
@@ -77,7 +102,12 @@ impl Volumes {
     }
 
     pub(crate) fn begin_journal(&self) -> io::Result<Journal<'_>> {
-        Ok(Journal { volumes: self, scratch: self.scratch()?, baselines: BTreeMap::new() })
+        Ok(Journal {
+            volumes: self,
+            scratch: self.scratch()?,
+            baselines: BTreeMap::new(),
+            moves: BTreeMap::new(),
+        })
     }
 
     /// Applies the committed snapshot of a mirror, if it has one.
@@ -99,6 +129,8 @@ impl Volumes {
                 );
             }
         }
+        let parking = manifest.with_added_extension(MOVED);
+        let previous = previous.map(|present| moves::rearrange(directory, present, &parking)).transpose()?;
         let options = WriteOptions { previous: previous.as_ref(), durable: true, ..WriteOptions::default() };
         progress.written = Some(blobs::write_tree(directory, &tree, options, &mut blocks)?.tree);
         self.discard_journal(directory)
@@ -117,6 +149,7 @@ impl Volumes {
     pub(super) fn discard_journal(&self, directory: &Path) -> io::Result<()> {
         let Some(manifest) = self.journal_of(directory)? else { return Ok(()) };
         let journal = manifest.parent().unwrap_or(&manifest);
+        moves::unpark(&manifest.with_added_extension(MOVED))?;
         fs::remove_file(&manifest)?;
         // It must not come back after a later snapshot.
         File::open(journal)?.sync_all()?;
@@ -158,6 +191,8 @@ pub(crate) struct Journal<'a> {
     scratch: ScratchDir,
     /// The tree that each mirror must have, in the order in which they are locked.
     baselines: BTreeMap<PathBuf, TreeId>,
+    /// The files that move, in the mirrors that have any.
+    moves: BTreeMap<PathBuf, Vec<FileMove>>,
 }
 
 impl Journal<'_> {
@@ -167,6 +202,7 @@ impl Journal<'_> {
         key: &VolumeKey,
         baseline: TreeId,
         manifest: SentManifest,
+        moves: Vec<FileMove>,
         changes: &mut dyn Read,
     ) -> io::Result<()> {
         let directory = self.volumes.path(key);
@@ -186,24 +222,31 @@ impl Journal<'_> {
         let path = self.scratch.path().join(key.directory_name());
         let file = File::create(path.with_added_extension(BLOCKS))?;
         let changes = SpaceGuard::new(changes, || DiskSpace::of(&directory));
-        if !blobs::receive_changes(&directory, &old, &new, changes, &file)? {
+        if !blobs::receive_changes_after_moves(&directory, &old, &moves, &new, changes, &file)? {
             warn!(mirror = %key, "a block of the mirror is damaged; it is read in full and repaired");
             locked(&self.volumes.progress_of(key)).written = None;
             return Err(restarted());
         }
         file.sync_all()?;
         self.volumes.check_room(growth)?;
+        if !moves.is_empty() {
+            self.moves.insert(directory, moves);
+        }
         files::write_atomic(&path, &manifest, true)
     }
 
     /// Makes the snapshot that of its mirrors, unless one was promoted or updated meanwhile.
     pub(crate) fn commit(self) -> io::Result<()> {
-        let Self { volumes, scratch, baselines } = self;
+        let Self { volumes, scratch, baselines, moves } = self;
         let progress: Vec<_> = baselines.keys().map(|directory| volumes.progress_at(directory)).collect();
         let mut held: Vec<_> = progress.iter().map(|progress| locked(progress)).collect();
         for ((directory, baseline), progress) in baselines.iter().zip(&mut held) {
-            if volumes.replayed(directory, progress)?.id() != *baseline {
+            let old = volumes.replayed(directory, progress)?;
+            if old.id() != *baseline {
                 return Err(restarted());
+            }
+            if let Some(moves) = moves.get(directory) {
+                park(&scratch, directory, old, moves)?;
             }
         }
         if fs::read_dir(scratch.path())?.next().is_some() {
@@ -221,6 +264,12 @@ impl Journal<'_> {
         }
         Ok(())
     }
+}
+
+fn park(journal: &ScratchDir, mirror: &Path, old: &Tree, moved: &[FileMove]) -> io::Result<()> {
+    info!(mirror = %mirror.display(), files = moved.len(), "a snapshot moves files");
+    let parking = journal.path().join(mirror.file_name().unwrap_or_default()).with_added_extension(MOVED);
+    moves::park(mirror, old, moved, &parking)
 }
 
 fn content<'a>(directory: &Path, progress: &'a mut CopyProgress) -> io::Result<&'a Tree> {

@@ -29,6 +29,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const SHORT_PASS: Duration = Duration::from_millis(20);
 /// No task is frozen if a pass would take this many times the budget. It is faster while tasks don't compete with it.
 const HOPELESS_FACTOR: f32 = 1.5;
+/// How long the passes go on while tasks create files faster than a pause could copy them.
+const BURST_MAX: Duration = Duration::from_secs(60);
 /// Images that one snapshot may delete to make room.
 const DELETED_IMAGES_MAX: usize = 50;
 const SPACE_REMEDY: &str = "A snapshot copies the files that are changing: free some space, or put the agent's data directory on XFS \
@@ -136,7 +138,9 @@ impl Snapshots {
         let has_reflinks = captures.iter().all(Capture::has_reflinks);
         // Only the last pass needs to know for sure.
         let users = self.users(keys).ok();
-        let mut before = Duration::MAX;
+        let (first_began_at, mut before) = (Instant::now(), Duration::MAX);
+        let new_files_time =
+            |captures: &[Capture]| captures.iter().map(Capture::new_files_time).sum::<Duration>();
         loop {
             let (began_at, open) = (Instant::now(), users.as_ref().and_then(open_files));
             for capture in &mut *captures {
@@ -144,14 +148,18 @@ impl Snapshots {
                 capture.live_pass(&|bytes| self.make_room(SpaceNeed { bytes, files: 1 }))?;
             }
             let took = began_at.elapsed();
-            // Each pass has to halve the time, so there are only a few.
-            if took < if has_reflinks { SHORT_PASS } else { pause_max / 4 } || took > before / 2 {
+            let is_short = took < if has_reflinks { SHORT_PASS } else { pause_max / 4 };
+            // Each pass has to halve the time, so there are only a few. But none of the work is lost by keeping up with a burst of
+            // new files, whereas a freeze in the middle of it would be futile.
+            let is_in_burst =
+                new_files_time(captures) > pause_max / 4 && first_began_at.elapsed() < BURST_MAX;
+            if is_short || took > before / 2 && !is_in_burst {
                 break;
             }
             before = took;
         }
         let repeated_time: Duration = captures.iter().map(Capture::repeated_time).sum();
-        let is_hopeless = repeated_time > pause_max.mul_f32(HOPELESS_FACTOR);
+        let is_hopeless = repeated_time.max(new_files_time(captures)) > pause_max.mul_f32(HOPELESS_FACTOR);
         let files = captures.iter().map(Capture::entry_count).sum();
         let last_pass = |users: &TaskGroups, deadline| {
             let open = open_files(users);

@@ -4,6 +4,7 @@
 //! A pass looks only at what inotify has reported, and at the files that writers have open. A file that rests is never staged if a
 //! baseline has it, or if a backup has read it in place.
 
+mod baseline;
 mod listing;
 mod staged;
 #[cfg(target_os = "linux")]
@@ -12,12 +13,13 @@ mod watch;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use baseline::{Baseline, send_changes};
 use fs_tree::handle::{is_gone, look_at, naming, reflink, sync_file_system};
 pub use listing::{CapturedEntry, CapturedKind};
 use listing::{Listing, PathFilter};
@@ -26,11 +28,11 @@ use staged::StagedFile;
 use watch::Watch;
 
 use crate::block::{BLOCK_BYTES, BlockHash};
-use crate::frames::{BlockReader, write_frame};
-use crate::pages::{PAGE_BYTES, PageHashes, write_patch};
-use crate::scan::{BlockPlace, ChangeMark, Scan};
+use crate::frames::BlockReader;
+use crate::moves::FileMove;
+use crate::scan::{BlockPlace, Scan};
 use crate::tree::{EntryExtras, Tree, TreeEntry, TreeEntryKind, check_count, check_manifest};
-use crate::write::{WriteOptions, block_changes, write_tree};
+use crate::write::{WriteOptions, write_tree};
 
 /// Beyond this many files, one flush of their file system is cheaper than one of each.
 const SINGLE_FLUSHES_MAX: usize = 256;
@@ -66,60 +68,6 @@ impl Watch {
     }
 }
 
-/// A tree that somebody has already, and the files of a directory that are known to equal it.
-#[derive(Debug)]
-pub struct Baseline {
-    /// The tree.
-    pub tree: Tree,
-    marks: HashMap<PathBuf, ChangeMark>,
-    /// The pages of the blocks that captures have read. They take a thousandth of the size of the files that change.
-    pages: HashMap<BlockHash, PageHashes>,
-    /// Clones of large files with their content in the tree. They have no names, so they go with the process.
-    clones: HashMap<PathBuf, Arc<File>>,
-}
-
-impl Baseline {
-    /// Compares a tree with an exact scan of the directory.
-    pub fn new(tree: Tree, scan: &Scan) -> Self {
-        let equal = scan.tree.entries().iter().zip(&scan.marks).filter_map(|(entry, mark)| {
-            tree.entry(&entry.path).filter(|known| known.kind == entry.kind)?;
-            Some((entry.path.clone(), (*mark)?))
-        });
-        Self { marks: equal.collect(), tree, pages: HashMap::new(), clones: HashMap::new() }
-    }
-
-    fn pages_of(&self, block: BlockHash) -> Option<&[u64]> {
-        self.pages.get(&block).map(Arc::as_ref)
-    }
-
-    /// Returns the content of a regular file.
-    fn file(&self, path: &Path) -> Option<&TreeEntryKind> {
-        self.tree
-            .entry(path)
-            .map(|entry| &entry.kind)
-            .filter(|kind| matches!(kind, TreeEntryKind::File { .. }))
-    }
-}
-
-/// Writes a frame for each block that `old` lacks: a patch, if `may_patch` and it has several pages. `staged` comes from the
-/// capture of `new`.
-pub fn send_changes(
-    old: &Baseline,
-    new: &Baseline,
-    staged: &Scan,
-    may_patch: bool,
-    mut out: impl Write,
-) -> io::Result<()> {
-    block_changes(&new.tree, Some(&old.tree)).into_iter().try_for_each(|change| {
-        let data = staged.read_unchecked(change.block)?.ok_or_else(|| change.block.missing())?;
-        if !may_patch || data.len() <= PAGE_BYTES {
-            return write_frame(&mut out, change.block.hash, &data);
-        }
-        let before = change.old.and_then(|hash| old.pages_of(hash));
-        write_patch(&mut out, change, &data, before.zip(new.pages_of(change.block.hash)))
-    })
-}
-
 /// A capture in progress.
 #[derive(Debug)]
 pub struct Capture {
@@ -130,14 +78,48 @@ pub struct Capture {
     /// By device and inode.
     staged: HashMap<(u64, u64), StagedFile>,
     staged_bytes: u64,
+    /// The files with several names, as long as these are the ones of the first walk.
+    linked: HashMap<(u64, u64), LinkedFile>,
     open_files: Option<Vec<u64>>,
     repeated_time: Duration,
+    new_files_time: Duration,
+}
+
+#[derive(Debug)]
+struct LinkedFile {
+    links: u64,
+    /// In the order of the tree. Some may be outside the directory.
+    names: Vec<PathBuf>,
 }
 
 impl Capture {
     /// Lists `source`. `staging` is an empty directory on its file system. Files that the baseline has are not copied.
     pub fn new(source: &Path, staging: &Path, baseline: Option<Arc<Baseline>>) -> io::Result<Self> {
         Self::of_part(source, staging, baseline, |_| true)
+    }
+
+    /// Like [`Self::new`], for a receiver that can move files. Also returns the moves, which [`Self::baseline`] has made already.
+    pub fn with_moves(
+        source: &Path,
+        staging: &Path,
+        baseline: Arc<Baseline>,
+    ) -> io::Result<(Self, Vec<FileMove>)> {
+        let capture = Self::new(source, staging, Some(baseline.clone()))?;
+        if capture.listing.stale.is_empty() {
+            return Ok((capture, Vec::new()));
+        }
+        let moves = baseline.find_moves(&capture.listing)?;
+        if moves.is_empty() {
+            return Ok((capture, moves));
+        }
+
+        drop(capture);
+        Ok((Self::new(source, staging, Some(baseline.with_moves(&moves)?.into()))?, moves))
+    }
+
+    /// Returns what its changes refer to.
+    pub fn baseline(&self) -> Option<Arc<Baseline>> {
+        self.baseline.clone()
     }
 
     /// Like [`Self::new`], without the paths that `is_wanted` rejects and all below them.
@@ -147,17 +129,25 @@ impl Capture {
         baseline: Option<Arc<Baseline>>,
         is_wanted: impl Fn(&Path) -> bool + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let (mut count, mut linked, known) = (0, HashSet::new(), baseline.clone());
-        Self::begin(source, staging, baseline, PathFilter(Box::new(is_wanted)), |entry| {
+        let (mut count, mut linked, known) = (0, HashMap::new(), baseline.clone());
+        let capture = Self::begin(source, staging, baseline, PathFilter(Box::new(is_wanted)), |entry| {
             count += 1;
             check_count(count).map_err(naming(source, Path::new("")))?;
             // A tree has the content under the first name of a file.
-            let is_further_name = entry.links > 1 && !linked.insert(entry.file_id());
+            let mut is_further_name = false;
+            if entry.links > 1 && entry.kind != CapturedKind::Directory {
+                let file = linked
+                    .entry(entry.file_id())
+                    .or_insert(LinkedFile { links: entry.links, names: Vec::new() });
+                is_further_name = !file.names.is_empty();
+                file.names.push(entry.path.clone());
+            }
             Ok(known.as_ref().is_some_and(|known| {
                 known.marks.get(&entry.path).copied() == entry.mark()
                     && (entry.links == 1 || is_further_name || known.file(&entry.path).is_some())
             }))
-        })
+        })?;
+        Ok(Self { linked, ..capture })
     }
 
     /// Like [`Self::new`], for any number of files, and for a reader who takes [`Self::resting_files`] before the passes.
@@ -179,8 +169,10 @@ impl Capture {
             baseline,
             staged: HashMap::new(),
             staged_bytes: 0,
+            linked: HashMap::new(),
             open_files: None,
             repeated_time: Duration::ZERO,
+            new_files_time: Duration::ZERO,
         })
     }
 
@@ -199,12 +191,16 @@ impl Capture {
 
     /// Returns the bytes and the number of the files that a first pass adds to the disk, at least.
     pub fn needed_space(&self) -> (u64, u64) {
-        let is_new =
-            |path: &&PathBuf| self.baseline.as_ref().is_none_or(|baseline| baseline.file(path).is_none());
-        let copied = self.listing.stale.iter().filter(|_| !self.has_reflinks).filter(is_new);
+        let is_known =
+            |path: &PathBuf| self.baseline.as_ref().is_some_and(|baseline| baseline.file(path).is_some());
+        let copied = self.listing.stale.iter().filter(|path| !self.has_reflinks && !is_known(path));
         let found = copied
             .filter_map(|path| fs_tree::handle::look_below(&self.listing.root, path).ok()?.metadata().ok());
-        let sizes: HashMap<u64, u64> = found.map(|found| (found.ino(), found.blocks() * 512)).collect();
+        let is_new = |found: &fs::Metadata| {
+            self.linked.get(&(found.dev(), found.ino())).is_none_or(|file| !is_known(&file.names[0]))
+        };
+        let sizes: HashMap<u64, u64> =
+            found.filter(is_new).map(|found| (found.ino(), found.blocks() * 512)).collect();
         (sizes.values().sum(), self.listing.stale.len() as u64)
     }
 
@@ -217,6 +213,12 @@ impl Capture {
     /// and to list the directory if it cannot be watched.
     pub fn repeated_time(&self) -> Duration {
         self.repeated_time
+    }
+
+    /// Returns how long the latest live pass took for files that no earlier one had copied. While the writers go on creating as
+    /// many, the last pass takes about as long.
+    pub fn new_files_time(&self) -> Duration {
+        self.new_files_time
     }
 
     /// Returns the number of files, directories and links.
@@ -235,11 +237,15 @@ impl Capture {
         let outdated = self.outdated(None)?;
         self.repeated_time =
             if knows_writers && self.listing.is_watched() { Duration::ZERO } else { began_at.elapsed() };
+        let listing_time_each = began_at.elapsed() / u32::try_from(outdated.len()).unwrap_or(u32::MAX).max(1);
+        self.new_files_time = Duration::ZERO;
+
         let flushes_each = outdated.len() <= SINGLE_FLUSHES_MAX;
         if !flushes_each {
             sync_file_system(&self.listing.root)?;
         }
         for entry in outdated {
+            let is_new = !self.staged.contains_key(&entry.file_id());
             let staged = entry.open(&self.listing.root).and_then(|file| {
                 // A write to a mapped page changes the mark only if the page was clean. And a clone waits for dirty pages.
                 if flushes_each && (entry.mark().is_some() || self.has_reflinks) {
@@ -252,6 +258,9 @@ impl Capture {
                 self.stage(&entry, &file, None, admit)?.mark = entry.mark();
                 if entry.mark().is_none() && !self.has_reflinks {
                     self.repeated_time += began_at.elapsed();
+                }
+                if is_new {
+                    self.new_files_time += began_at.elapsed() + listing_time_each;
                 }
                 Ok(())
             });
@@ -316,8 +325,12 @@ impl Capture {
             );
             Ok(kind)
         })?;
-        for entry in self.listing.entries()? {
+        let mut positions = HashMap::new();
+        for (position, entry) in self.listing.entries()?.enumerate() {
             let entry = entry?;
+            if entry.size > 0 {
+                positions.entry(entry.inode).or_insert(position);
+            }
             let mark = self.staged.get(&entry.file_id()).map_or(entry.mark(), |staged| staged.mark);
             marks.extend(mark.filter(|_| entry.size > 0).map(|mark| (entry.path, mark)));
         }
@@ -335,7 +348,7 @@ impl Capture {
         }
         let mut blocks = Scan::spooled(Tree::new(entries)?, look_at(&self.staging)?, places);
         blocks.has_clones = self.has_reflinks;
-        Ok((Baseline { tree, marks, pages, clones }, blocks))
+        Ok((Baseline { tree, marks, pages, clones, positions }, blocks))
     }
 
     /// Makes the new directory `dest` of a capture without a baseline. The staged files move there.
@@ -421,6 +434,15 @@ impl Capture {
     /// Refreshes the listing, and returns one name of each file whose content may be neither staged nor kept.
     fn outdated(&mut self, deadline: Option<Instant>) -> io::Result<Vec<CapturedEntry>> {
         let mut entries = self.listing.refresh(self.open_files.take(), deadline)?;
+        for entry in &entries {
+            let has_other_names = |file: &LinkedFile| {
+                file.links != entry.links || file.names.binary_search(&entry.path).is_err()
+            };
+            if self.linked.get(&entry.file_id()).is_some_and(has_other_names) {
+                self.linked.remove(&entry.file_id());
+            }
+        }
+
         let mut seen = HashSet::new();
         entries.retain(|entry| {
             let is_staged = |staged: &StagedFile| {
@@ -437,20 +459,21 @@ impl Capture {
         Ok(entries)
     }
 
-    /// Returns the path under which the baseline may have blocks of a file. With several names it is not known yet which has them.
-    fn base_path<'a>(&self, entry: &'a CapturedEntry) -> Option<&'a PathBuf> {
-        (self.baseline.is_some() && entry.links == 1).then_some(&entry.path)
+    /// Returns the path under which the baseline may have blocks of a file. If its names change, it is not known yet which has them.
+    fn base_path<'a>(&'a self, entry: &'a CapturedEntry) -> Option<&'a PathBuf> {
+        self.baseline.as_ref()?;
+        if entry.links == 1 { Some(&entry.path) } else { self.linked.get(&entry.file_id())?.names.first() }
     }
 
     /// Returns the copy of a file, which counts as outdated from now on.
     fn staged_file(&mut self, entry: &CapturedEntry) -> &mut StagedFile {
-        let (base, count) = (self.base_path(entry), self.staged.len());
-        let new = |path| StagedFile::new(path, self.baseline.clone().zip(base.cloned()));
+        let (base, count) = (self.base_path(entry).cloned(), self.staged.len());
+        let new = |path| StagedFile::new(path, self.baseline.clone().zip(base.clone()));
         let staged = match self.staged.entry(entry.file_id()) {
             Entry::Vacant(vacant) => vacant.insert(new(self.staging.join(count.to_string()))),
             Entry::Occupied(known) => known.into_mut(),
         };
-        if staged.base_path() != base {
+        if staged.base_path() != base.as_ref() {
             *staged = new(staged.path.clone());
         }
         staged.mark = None;

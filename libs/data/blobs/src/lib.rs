@@ -14,6 +14,7 @@ pub mod edits;
 mod frame_file;
 mod frames;
 pub mod limits;
+pub mod moves;
 mod pages;
 mod project;
 mod scan;
@@ -31,7 +32,7 @@ pub use capture::{Baseline, Capture, CapturedEntry, CapturedFiles, CapturedKind,
 pub use frame_file::FrameFile;
 pub use frames::{BLOCK_REF_BYTES, BlockReader, decode_refs, encode_refs, send_blocks};
 pub use fs_tree::{pack_selection, pack_tar};
-pub use pages::receive_changes;
+pub use pages::{receive_changes, receive_changes_after_moves};
 pub use project::IgnoredFiles;
 pub use scan::{Scan, ScanMode, scan, scan_copy};
 pub use store::{BlockStore, GroupBlocks, LocalTree};

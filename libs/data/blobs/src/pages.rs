@@ -5,6 +5,7 @@
 //! store patches as they arrive, and be replayed after a crash.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -19,6 +20,7 @@ use twox_hash::XxHash3_64;
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
 use crate::frames::{BLOCK_REF_BYTES, BlockReader, cut_short, encode_refs, write_frame};
 use crate::limits::BLOCK_BYTES_MAX;
+use crate::moves::FileMove;
 use crate::tree::Tree;
 use crate::write::{BlockChange, block_changes};
 
@@ -109,11 +111,27 @@ pub fn receive_changes(
     directory: &Path,
     old: &Tree,
     new: &Tree,
+    input: impl Read,
+    out: impl Write,
+) -> io::Result<bool> {
+    receive_changes_after_moves(directory, old, &[], new, input, out)
+}
+
+/// Like [`receive_changes`], for frames that count on some files being moved first.
+pub fn receive_changes_after_moves(
+    directory: &Path,
+    old: &Tree,
+    moves: &[FileMove],
+    new: &Tree,
     mut input: impl Read,
     mut out: impl Write,
 ) -> io::Result<bool> {
     let root = look_at(directory)?;
-    for change in block_changes(new, Some(old)) {
+    let base = if moves.is_empty() { Cow::Borrowed(old) } else { Cow::Owned(old.with_moves(moves)?) };
+    let old_paths =
+        HashMap::<_, _>::from_iter(moves.iter().map(|moved| (&moved.to, &old.entries()[moved.from].path)));
+
+    for change in block_changes(new, Some(&base)) {
         let mut head = [0; BLOCK_REF_BYTES];
         input
             .read_exact(&mut head)
@@ -133,7 +151,8 @@ pub fn receive_changes(
             change.block.matches(&patch.unpack()?).then_some(()).ok_or_else(malformed)?;
         } else {
             change.old.ok_or_else(malformed)?;
-            let Ok(mut block) = read_old(&root, &new.entries()[change.entry].path, change) else {
+            let path = &new.entries()[change.entry].path;
+            let Ok(mut block) = read_old(&root, old_paths.get(path).unwrap_or(&path), change) else {
                 return Ok(false);
             };
             patch.apply(|start, page| {

@@ -25,6 +25,9 @@ pub struct MirrorRequest {
     /// Whether the target takes compressed pages instead of whole blocks. Since protocol 11.
     #[serde(default)]
     pub is_compact: bool,
+    /// Whether the target can move files instead of getting them again. Since protocol 12.
+    #[serde(default)]
+    pub takes_moves: bool,
 }
 
 /// A snapshot that is on the disk of its mirror.
@@ -55,6 +58,14 @@ pub enum MirrorCall {
     Receive(Vec<VolumeKey>),
     /// The target makes the mirror a copy that tasks can use, and that refuses every later snapshot.
     Promote(VolumeKey),
+    /// Unless the mirror exists, the target may make it of the copy in the directory `earlier`, which has no writes of its own.
+    /// Since protocol 12.
+    Reuse {
+        /// The new mirror.
+        mirror: VolumeKey,
+        /// The name of that directory.
+        earlier: String,
+    },
 }
 
 /// What a mirror contains.

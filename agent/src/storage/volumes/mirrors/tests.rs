@@ -24,6 +24,7 @@ fn receive<'a>(volumes: &'a Volumes, files: &[(&str, &str)], lost: usize) -> io:
         &key(),
         old.id(),
         SentManifest { bytes, is_difference: true },
+        Vec::new(),
         &mut &blocks[..blocks.len() - lost],
     )?;
     Ok(journal)

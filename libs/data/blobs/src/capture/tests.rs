@@ -1,5 +1,7 @@
 //! Tests of captures. With `TMPDIR` on XFS or btrfs they cover reflinks.
 
+mod moved_files;
+
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
