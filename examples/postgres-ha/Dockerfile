@@ -11,7 +11,7 @@ RUN apt-get update \
 RUN localedef -i en_US -f UTF-8 en_US.UTF-8 \
  && install -d -o postgres -g postgres -m 700 /data /run/postgresql
 
-COPY --chown=postgres patroni.yaml start_db.py start_etcd.py load-dump pre-promote /app/
+COPY --chown=postgres patroni.yaml start_db.py start_etcd.py load-dump set-password pre-promote /app/
 ENV PATH=/app:/usr/lib/postgresql/17/bin:$PATH LANG=en_US.utf8 PYTHONUNBUFFERED=1 PATRONICTL_CONFIG_FILE=/tmp/patroni.yaml
 USER postgres
 ENTRYPOINT ["tini", "--"]

@@ -1,11 +1,13 @@
-"""Starts Patroni when that is safe, with a helper process for two jobs that Patroni leaves to an operator."""
+"""Starts Patroni when that is safe, with a helper process for the jobs that Patroni leaves to an operator."""
 
 import json
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
+import sys
 import threading
 import time
 from base64 import b64decode, b64encode
@@ -26,6 +28,8 @@ ETCD = [f"etcd-{number + 1}:2379" for number in range(len(MEMBERS))]
 DATA = Path("/data/postgres")
 # In seconds. The longer time lets an isolated primary demote itself first.
 SILENCE_LIMIT = 2 if os.environ.get("DB_QUICK_FAILOVER") == "true" else 15
+# With less free space than two segments of WAL, writes are about to fail.
+FULL_BYTES = 32 << 20
 
 
 def etcd(path: str, **request: object) -> dict:
@@ -154,16 +158,79 @@ def recopy_stale_standby() -> None:
         subprocess.run(["patronictl", "reinit", "--force", "db", ME], check=False)
 
 
+def has_room(needed: int = 2 * FULL_BYTES) -> bool:
+    return shutil.disk_usage(DATA.parent).free >= needed
+
+
+def another_has_room() -> bool:
+    return any(read(f"/room/{name}")[0] == "True" and reachable(name) for name in MEMBERS if name != ME)
+
+
+def leave_full_disk() -> None:
+    """PostgreSQL would go on as the primary, and fail every insert. If all disks are full it does, so you can delete data."""
+    time.sleep(1)
+    if read(f"/room/{ME}")[0] != str(has_room()):
+        etcd("kv/put", key=encode(f"/room/{ME}"), value=encode(str(has_room())))
+    if has_room(FULL_BYTES):
+        return
+    primary, lease = read("/service/db/leader")
+    if primary != ME or not another_has_room():
+        return
+
+    # An orderly shutdown needs space. The standbys have every acknowledged commit.
+    patroni = os.getppid()
+    os.kill(patroni, signal.SIGSTOP)
+    try:
+        subprocess.run(["pg_ctl", "stop", "--mode=immediate", "--timeout=10", "-D", DATA], check=True)
+        etcd("lease/revoke", ID=lease)
+        print("The disk is full. Another member takes over")
+    finally:
+        os.kill(patroni, signal.SIGKILL)
+
+
+def restart_if_etcd_is_new() -> None:
+    """After etcd has started over, the members have to compare their data again."""
+    while not read("/service/db/sync")[0]:
+        time.sleep(1)
+    while True:
+        time.sleep(2)
+        with suppress(OSError):
+            if not read("/service/db/sync")[0]:
+                print("etcd has started over. Restarting")
+                os.kill(os.getppid(), signal.SIGTERM)
+                return
+
+
+def wait_for_room() -> None:
+    with suppress(OSError):
+        while not has_room() and another_has_room():
+            print("The disk is full. Waiting for free space")
+            time.sleep(5)
+
+
+def check_password() -> None:
+    """Without this, a member with another password would wait for the whole `start_period`."""
+    try:
+        primary, _ = read("/service/db/leader")
+        if primary not in ("", ME):
+            psycopg2.connect(host=primary, password=PASSWORD, connect_timeout=5).close()
+    except (OSError, psycopg2.Error) as error:
+        if "password authentication failed" in str(error):
+            sys.exit(f"{primary} rejects DB_PASSWORD. To change the password, first run set-password: see the README")
+
+
 def repeat(job: Callable[[], None]) -> None:
     while True:
         try:
             job()
-        except (OSError, psycopg2.Error) as error:
+        except (OSError, psycopg2.Error, subprocess.CalledProcessError) as error:
             print(f"{job.__name__}: {error}")
         time.sleep(0.5)
 
 
 def main() -> None:
+    check_password()
+    wait_for_room()
     configure()
     # An interrupted pg_basebackup leaves its first file without its last, and Patroni would not try again.
     if (DATA / "backup_label").exists() and not (DATA / "global/pg_control").exists():
@@ -174,7 +241,8 @@ def main() -> None:
     if wait_for_turn() and not (DATA / "PG_VERSION").exists():
         create_database()
     if len(MEMBERS) > 1 and os.fork() == 0:
-        threading.Thread(target=repeat, args=[recopy_stale_standby]).start()
+        for job in (recopy_stale_standby, leave_full_disk, restart_if_etcd_is_new):
+            threading.Thread(target=repeat, args=[job]).start()
         repeat(revoke_silent_primary)
     os.execvp("patroni", ["patroni", "/tmp/patroni.yaml"])
 

@@ -1,7 +1,13 @@
-"""Starts etcd. A member with an empty volume first finds out whether to found a cluster or to join one."""
+"""Starts etcd. A member with an empty volume first finds out whether to found a cluster or to join one.
+
+If a majority has lost its volumes, the others start over with them. etcd only holds the election, and the data of the
+database's members decides the next one.
+"""
 
 import json
 import os
+import shutil
+import signal
 import subprocess
 import threading
 import time
@@ -14,6 +20,9 @@ from urllib.request import urlopen
 ME = os.environ["GANTRY_MEMBER"]
 MEMBERS = os.environ["GANTRY_MEMBERS"].split(",")
 PEER_URL = f"http://{ME}:2380"
+DATA = Path("/data/etcd")
+# While this file exists, the data is that of a cluster that can never have a quorum again.
+OUTDATED = Path("/data/outdated")
 
 
 class NoMembers(BaseHTTPRequestHandler):
@@ -48,6 +57,14 @@ def join(peer: str, members: list[dict]) -> bool:
 def find_cluster() -> tuple[str, list[str]]:
     server = ThreadingHTTPServer(("0.0.0.0", 2380), NoMembers)
     threading.Thread(target=server.serve_forever, daemon=True).start()
+    try:
+        return ask_peers()
+    finally:
+        server.shutdown()
+        server.server_close()
+
+
+def ask_peers() -> tuple[str, list[str]]:
     while True:
         unknown = []
         for peer in (name for name in MEMBERS if name != ME):
@@ -65,11 +82,30 @@ def find_cluster() -> tuple[str, list[str]]:
         time.sleep(1)
 
 
+def is_majority_empty() -> bool:
+    empty = [peer for peer in MEMBERS if peer != ME and members_known_to(peer) == []]
+    return len(empty) > len(MEMBERS) // 2
+
+
+def start_over_if_quorum_is_lost(etcd: int) -> None:
+    """Ends the process `etcd` once a majority has been empty for ten seconds."""
+    checks = 0
+    while checks < 5:
+        time.sleep(2)
+        checks = checks + 1 if is_majority_empty() else 0
+    print("A majority of the members has lost its volumes. Starting over with them")
+    OUTDATED.touch()
+    os.kill(etcd, signal.SIGKILL)
+
+
 def main() -> None:
-    state, names = ("existing", MEMBERS) if Path("/data/etcd/member/wal").exists() else find_cluster()
+    if OUTDATED.exists():
+        shutil.rmtree(DATA, ignore_errors=True)
+        OUTDATED.unlink()
+    state, names = ("existing", MEMBERS) if (DATA / "member/wal").exists() else find_cluster()
     options = {
         "name": ME,
-        "data-dir": "/data/etcd",
+        "data-dir": DATA,
         "listen-peer-urls": "http://0.0.0.0:2380",
         "listen-client-urls": "http://0.0.0.0:2379",
         "initial-advertise-peer-urls": PEER_URL,
@@ -80,6 +116,9 @@ def main() -> None:
         "auto-compaction-retention": "1h",
         "log-level": "error",
     }
+    if os.fork() == 0:
+        start_over_if_quorum_is_lost(os.getppid())
+        return
     os.execvp("etcd", ["etcd", *(f"--{key}={value}" for key, value in options.items())])
 
 

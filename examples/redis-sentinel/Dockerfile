@@ -5,7 +5,7 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/* \
  && install -d -o redis -g redis -m 700 /data
 
-COPY --chown=redis start.sh check.sh /app/
+COPY --chown=redis start.sh check.sh set-password.sh /app/
 USER redis
 WORKDIR /data
 # -g passes signals to both Redis and Sentinel.

@@ -35,6 +35,14 @@ may_resume() {
   done
 }
 
+# Without this, a member with another password would wait for the whole `start_period`.
+for member in "${members[@]}"; do
+  if [[ $member != "$me" && $(timeout 2 redis-cli -h "$member" ping 2>&1) == *WRONGPASS* ]]; then
+    echo "$member rejects REDIS_PASSWORD. To change the password, first run set-password.sh: see the README" >&2
+    exit 1
+  fi
+done
+
 # Sentinel stores its state in this file. The fixed ID keeps a replaced member from counting as an extra voter.
 [[ -s sentinel.conf ]] || cat >sentinel.conf <<EOF
 sentinel myid $(sha1sum <<<"$me" | cut -c 1-40)
@@ -45,7 +53,7 @@ sentinel monitor redis ${members[0]} 6379 $majority
 sentinel down-after-milliseconds redis 5000
 sentinel failover-timeout redis 5000
 EOF
-sed -i -E '/^(requirepass|user default|sentinel auth-pass) /d' sentinel.conf
+sed -i -E '/^(requirepass|user default|sentinel auth-pass|sentinel sentinel-pass) /d' sentinel.conf
 printf '%s\n' "requirepass $password" "sentinel auth-pass redis $password" >>sentinel.conf
 redis-server sentinel.conf --sentinel &
 sentinel=$!
