@@ -3,8 +3,10 @@
 //! The ingress is a process that outlives the agent. The next agent finds it by its control socket, and keeps it if it has the
 //! same program and options. Otherwise it starts another one, which takes over the sockets and the table.
 
+mod isolation;
+
 use std::io::{self, ErrorKind};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -23,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
+use self::isolation::{Isolation, Standing};
 use crate::options::IngressChoice;
 use crate::runtimes::process::{PROCESS_NAME, leave_service};
 
@@ -97,6 +100,9 @@ impl IngressHandle {
             embedded: None,
             failed_start: None,
             applied: None,
+            isolation: Isolation::default(),
+            standing: Standing::default(),
+            doors: Vec::new(),
         };
         let (input, receiver) = watch::channel(SupervisorInput::default());
         let supervisor = AbortOnDropHandle::new(system::tasks::spawn(supervisor.run(receiver)));
@@ -146,6 +152,11 @@ struct IngressSupervisor {
     failed_start: Option<(Instant, String)>,
     /// The table that the running ingress got from this agent.
     applied: Option<Arc<Table<RouteRow>>>,
+    isolation: Isolation,
+    /// What the ingress is told with its table.
+    standing: Standing,
+    /// The outer addresses of ingresses in that table.
+    doors: Vec<SocketAddr>,
 }
 
 impl IngressSupervisor {
@@ -183,6 +194,13 @@ impl IngressSupervisor {
     /// Brings the ingress up to date, and returns its state without the traffic. The table counts as passed on even if that
     /// fails, because otherwise one broken ingress would delay the end of every task.
     async fn check(&mut self, input: &SupervisorInput) -> IngressReport {
+        if !self.doors.is_empty() || self.standing != Standing::Connected {
+            let standing = self.isolation.check(input.leader.is_some(), &self.doors).await;
+            if standing != self.standing {
+                (self.standing, self.applied) = (standing, None);
+            }
+        }
+
         let (status, error) = match self.update(input.table.as_ref()).await {
             Ok(status) => (status, self.failed_start.as_ref().map(|(_, error)| error.clone())),
             Err(error) => (IngressStatus::default(), Some(error.to_string())),
@@ -221,7 +239,12 @@ impl IngressSupervisor {
         let is_applied = |table: &Arc<_>| self.applied.as_ref().is_some_and(|it| Arc::ptr_eq(it, table));
         let Some(table) = table.filter(|table| !is_applied(table)) else { return Ok(status) };
         let mut whole = table.whole();
+        self.doors = std::mem::take(&mut whole.doors);
         whole.withdrawn.retain(|ip| *ip == self.ip);
+        whole.is_leaderless = self.standing != Standing::Connected;
+        if self.standing == Standing::CutOff {
+            whole.withdrawn = vec![self.ip];
+        }
         let status = self.client.apply(&whole).await?;
         self.applied = Some(table.clone());
         Ok(status)

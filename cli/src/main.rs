@@ -223,6 +223,7 @@ fn works_unread(verb: &Verb) -> bool {
             | Verb::Remote(Machines { verb: Some(Check { .. } | Remove(_) | Replace { .. }) })
             | Verb::Upgrade(_)
             | Verb::Uninstall(_)
+            | Verb::Recover(_)
             | Verb::Init(_)
             | Verb::Join(_)
     )

@@ -47,8 +47,6 @@ const BODY_BROKEN: OwnAnswer = OwnAnswer(StatusCode::BAD_REQUEST, "The request's
 const BODY_LARGE: OwnAnswer = OwnAnswer(StatusCode::PAYLOAD_TOO_LARGE, "The request's body is too large.");
 const MAINTENANCE: OwnAnswer = OwnAnswer(StatusCode::SERVICE_UNAVAILABLE, "The app is under maintenance.");
 
-/// What outside balancers ask, with any host or none.
-const READINESS_PATH: &str = "/.well-known/gantry-ready";
 /// When clients and crawlers are to come back during maintenance.
 const MAINTENANCE_RETRY_SECONDS: u32 = 60;
 /// How often a request that can be repeated looks whether its backend has fallen silent.
@@ -145,11 +143,15 @@ async fn route(
         let target = RequestTarget::of(&head);
         exchange.describe(dataplane, &head, target.as_ref().ok(), visitor.ip);
         exchange.is_https = visitor.is_https;
-        if head.uri.path() == READINESS_PATH && !matches!(entrance, Entrance::Port(_)) {
-            return Ok(match routing.is_ready {
+        if head.uri.path() == routes::READINESS_PATH && !matches!(entrance, Entrance::Port(_)) {
+            let mut answer = match routing.is_ready {
                 true => pages::plain(StatusCode::OK, "ready\n".into()),
                 false => pages::plain(StatusCode::SERVICE_UNAVAILABLE, "not ready\n".into()),
-            });
+            };
+            if routing.is_leaderless {
+                answer.headers_mut().insert(routes::LEADERLESS_HEADER, 1.into());
+            }
+            return Ok(answer);
         }
         let mut target = target?;
         let token = target.uri.path().strip_prefix("/.well-known/acme-challenge/");

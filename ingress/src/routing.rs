@@ -89,6 +89,8 @@ pub struct Routing {
     pub pages: BTreeMap<String, String>,
     /// Whether balancers are to send visitors here.
     pub is_ready: bool,
+    /// Whether its agent has no leader.
+    pub is_leaderless: bool,
     /// The counters of requests without a route.
     pub unrouted: Arc<TrafficCounters>,
 }
@@ -142,6 +144,7 @@ impl TableCompiler {
             front: table.front,
             pages: table.pages,
             is_ready: table.withdrawn.is_empty(),
+            is_leaderless: table.is_leaderless,
             unrouted: self.counters(""),
         };
         for mut route in table.routes {

@@ -8,10 +8,12 @@ use backups::{Repository, Watch};
 use base::cold::ColdCollect;
 use base::time::Timestamp;
 use commands::backup_target;
+use commands::output::terminal;
 use master::backup::BackupHeader;
 use master::recovery::{self, NewCluster, RestoredKeys};
 use master::volumes::backups::{RestoreMode, restored_cluster};
 use spec::backups::{BackupSnapshot, BackupSubject, KEYS_FILE, STATE_FILE};
+use state::correct_dates;
 
 /// Returns the mode that the flags `--rehearse` and `--state-only` choose.
 pub fn mode(rehearses: bool, is_state_only: bool) -> RestoreMode {
@@ -52,7 +54,15 @@ pub fn restore(
     let mut repository = Repository::new(&target, Watch::default())?;
     let password = backup_target::password(false)?;
     target.key = repository.unlock(&password, false)?;
-    let snapshot = choose(repository.snapshots()?, at)?;
+    let mut snapshots = repository.snapshots()?;
+    if let Some(latest) = correct_dates(&mut snapshots, system::clock::now(), None).pop() {
+        terminal::print_error(&format!(
+            "warning: some backups are dated in the future, up to {}, and count as older. If the clock of this machine is wrong, \
+             correct it, and restore again",
+            latest.misdated.unwrap_or(latest.at)
+        ));
+    }
+    let snapshot = choose(snapshots, at)?;
     let opened = repository.snapshot(&snapshot.id)?;
     let mut files = [Vec::new(), Vec::new()];
     for (name, content) in [STATE_FILE, KEYS_FILE].into_iter().zip(&mut files) {

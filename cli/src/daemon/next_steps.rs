@@ -17,6 +17,9 @@ const DEFAULT_PORTS: [u16; 3] = [8080, 5050, 8053];
 /// Option of a master that joins a cluster with TLS, before a person has put in the token.
 const TOKEN_OPTION: &str = " --token TOKEN";
 
+/// Installs a further master of a cluster whose machines have services.
+const JOIN_OVER_SSH: &str = "clusterctl join ssh://HOST";
+
 /// The command lines that start the masters.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NextSteps {
@@ -27,6 +30,11 @@ pub struct NextSteps {
 }
 
 impl NextSteps {
+    /// Whether the master is a service of this machine, so that agents and contexts follow the masters by themselves.
+    pub fn is_installed(&self) -> bool {
+        self.others == [JOIN_OVER_SSH]
+    }
+
     /// Returns the steps for master `name`, whose data directory `dir` is ready. `former` are the masters that the
     /// cluster had.
     pub fn new(name: &str, dir: &Path, former: &[MasterInfo]) -> Self {
@@ -36,6 +44,7 @@ impl NextSteps {
         let mut steps = Self::on_machine(dns::has_address, own_ip, name, dir, mode, former);
         if let Some(command) = install::start_command(Path::new("/"), dir) {
             steps.first = command;
+            steps.others = vec![JOIN_OVER_SSH.to_owned()];
         }
         steps
     }
@@ -81,6 +90,13 @@ impl NextSteps {
 impl fmt::Display for NextSteps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { first, others } = self;
+        if self.is_installed() {
+            return write!(
+                f,
+                "Next:\n  {first}\nThen `clusterctl status` lists the steps that are left. To add a master, from your own computer:\n  \
+                 {JOIN_OVER_SSH}"
+            );
+        }
         write!(
             f,
             "Next:\n  {first}\nThen further masters, each in an empty directory:\n  {}",

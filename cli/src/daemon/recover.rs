@@ -50,9 +50,7 @@ pub fn run(output: Output, args: RecoverArgs) -> anyhow::Result<ExitCode> {
     }
     println!(
         "{dir}: {name} is the only master of cluster {} now, with {} apps, {} tasks and {} agents, in epoch \
-         {}; {} other masters were removed from it. Its old log is kept in the directory.\n\n{next}\nRemove \
-         masters that do not come back from --masters of the agents and from CLUSTERCTL_MASTER; `clusterctl masters` \
-         lists the remaining ones.",
+         {}; {} other masters were removed from it. Its old log is kept in the directory.\n\n{next}",
         cluster.cluster_id,
         cluster.apps,
         cluster.tasks,
@@ -60,5 +58,11 @@ pub fn run(output: Output, args: RecoverArgs) -> anyhow::Result<ExitCode> {
         cluster.epoch,
         cluster.lost.len()
     );
+    if !next.is_installed() {
+        println!(
+            "Remove masters that do not come back from --masters of the agents and from CLUSTERCTL_MASTER; `clusterctl masters` \
+             lists the remaining ones."
+        );
+    }
     Ok(ExitCode::SUCCESS)
 }

@@ -14,7 +14,8 @@ use state::limits::ALERTS_MAX;
 use state::{Alert, AlertChanges, State, short_task};
 
 use crate::problems::{Problem, ProblemCause, ProblemKind, Severity, group_by_cause};
-use crate::reasons::Recovery;
+use crate::reasons::{ExpectedBack, Recovery, replace_command, with_override};
+use base::ids::AgentId;
 
 /// Alerts that fire, and that are resolved, in one message. It has to fit in a log entry.
 const BATCH_MAX: usize = 50;
@@ -32,6 +33,8 @@ pub struct Findings {
     pub present: BTreeSet<String>,
     /// Whether the leader has yet to hear from agents, so that a missing problem means nothing.
     pub is_partial: bool,
+    /// The subjects that have a critical problem.
+    pub down: BTreeSet<String>,
 }
 
 impl Findings {
@@ -56,7 +59,7 @@ impl Findings {
                 is_critical: worst == Severity::Critical,
                 affects,
                 command: recovery(state, &one.cause, now).unwrap_or_else(|| one.cause.command.clone()),
-                ..alert(&one.cause)
+                ..alert(state, &one.cause)
             }));
         }
         found
@@ -71,7 +74,7 @@ impl Findings {
             let app = state.app_by_path(&problem.name).filter(|_| !absent.is_empty());
             let mut tasks = app.into_iter().flat_map(|entry| state.tasks_of(&entry.app.id));
             let host = tasks.find_map(|task| absent.get(&task.agent.to_string()));
-            let mut alert = alert(problem);
+            let mut alert = alert(state, problem);
             alert.summary.extend(host.map(|host| format!(", and its machine {host} is not responding")));
             Arc::new(alert)
         };
@@ -85,7 +88,20 @@ impl Findings {
         let is_partial = problems
             .iter()
             .any(|problem| matches!(problem.cause, ProblemCause::AgentsAwaited | ProblemCause::CutOff));
-        Self { alerts: Vec::new(), present: problems.iter().filter(matters).map(key).collect(), is_partial }
+        let critical =
+            problems.iter().filter(&matters).filter(|problem| problem.severity == Severity::Critical);
+        let down = critical.map(subject).collect();
+        Self {
+            alerts: Vec::new(),
+            present: problems.iter().filter(matters).map(key).collect(),
+            is_partial,
+            down,
+        }
+    }
+
+    /// Whether something that an alert has named is down now, for whatever cause.
+    fn is_still_down(&self, alert: &Alert) -> bool {
+        alert.affects.split(", ").chain([&*alert.subject]).any(|subject| self.down.contains(subject))
     }
 }
 
@@ -95,9 +111,12 @@ fn is_absence(problem: &Problem) -> bool {
 
 /// Says what to do about the volumes of a dead machine. Its only message may be sent before it is declared lost.
 fn recovery(state: &State, machine: &Problem, now: Timestamp) -> Option<String> {
-    let claims = state
-        .volumes_with_data()
-        .filter(|claim| is_absence(machine) && claim.agent.to_string() == machine.agent);
+    if !is_absence(machine) {
+        return None;
+    }
+    let agent = state.agents.get(&AgentId::new(&*machine.agent))?;
+    let claims =
+        state.volumes_with_data().filter(|claim| claim.agent == agent.id && !state.is_of_member(claim));
     let mut covered = BTreeSet::new();
     let steps = claims.filter_map(|claim| {
         let (key, set) = (claim.key(), state.volume(claim));
@@ -109,12 +128,13 @@ fn recovery(state: &State, machine: &Problem, now: Timestamp) -> Option<String> 
             .and_then(|all| all.records.get(&BackupSubject::Volume(claim.key()))?.succeeded_at);
         Some(match Recovery::of(state, &set, true) {
             Some(_) if set.check_automatic(now).is_ok() && set.check_leases().is_ok() => {
-                format!("{name} fails over automatically")
+                let silent_seconds = machine.since.map_or(0, |since| now.millis_since(since) / 1000);
+                format!("{name} fails over automatically, and is {}", ExpectedBack::of(&set, silent_seconds))
             }
             Some(_) if covered.contains(&key) => return None,
             Some(recovery) => {
                 covered.extend(set.claims.iter().map(|claim| claim.key()));
-                format!("for {name}, {recovery}")
+                with_override(state, &claim.path(), format!("for {name}, {recovery}"))
             }
             None if backup.is_some() => format!("{name} needs `clusterctl backups restore {name} --to HOST`"),
             None => format!(
@@ -123,8 +143,19 @@ fn recovery(state: &State, machine: &Problem, now: Timestamp) -> Option<String> 
         })
     });
     let steps = Vec::from_iter(steps.take(VOLUMES_MAX)).join("; ");
+    let replace =
+        replace_command(state, agent).map(|command| format!("`{command}` puts a new one in its place"));
     let first = "start the machine again: apps wait for its volumes (`clusterctl volumes` lists all)";
-    (!steps.is_empty()).then(|| one_line(&format!("{first}. If it is gone, {steps}")))
+    Some(match replace {
+        None if steps.is_empty() => return None,
+        None => one_line(&format!("{first}. If it is gone, {steps}")),
+        Some(replace) if steps.is_empty() => {
+            format!("start the machine again. If it is gone for good, {replace}")
+        }
+        Some(replace) => {
+            format!("{}. Later, {replace}", one_line(&format!("{first}. If it is gone, {steps}")))
+        }
+    })
 }
 
 /// A group hears of a machine only as the cause of its own problems.
@@ -163,7 +194,7 @@ fn key(problem: &Problem) -> String {
     format!("{}:{}:{}", cause_name(problem), subject(problem), problem.agent)
 }
 
-fn alert(problem: &Problem) -> Alert {
+fn alert(state: &State, problem: &Problem) -> Alert {
     Alert {
         key: key(problem),
         cause: cause_name(problem),
@@ -173,7 +204,7 @@ fn alert(problem: &Problem) -> Alert {
             ProblemCause::AgentSilent => "agent is not responding".to_owned(),
             cause => cause.text().to_owned(),
         },
-        reason: one_line(&problem.reason.to_string()),
+        reason: one_line(&problem.text(state)),
         affects: String::new(),
         command: problem.command.clone(),
         page: match problem.kind {
@@ -216,10 +247,17 @@ impl AlertTimers {
         let new = found.alerts.iter().filter(is_new).take(ALERTS_MAX.saturating_sub(firing.len()));
         let is_complete = !found.is_partial || mutants::is_enabled(Mutant::ResolveUnseen);
         let gone = firing.iter().filter(|alert| is_complete && !found.present.contains(&alert.key));
-        AlertChanges {
-            fired: lasting(&mut self.new, new, delay, now),
-            resolved: lasting(&mut self.gone, gone, delay, now),
+        let is_outage_untold = new.clone().any(|alert| alert.is_critical);
+        let fired = lasting(&mut self.new, new, delay, now);
+        let mut resolved = lasting(&mut self.gone, gone, delay, now);
+
+        // People stop looking when they read "resolved". So it never arrives while the next outage waits for its own message, or
+        // while what it is about is down again.
+        if is_outage_untold && fired.is_empty() {
+            resolved.clear();
         }
+        resolved.retain(|alert| !alert.is_critical || !found.is_still_down(alert));
+        AlertChanges { fired, resolved }
     }
 }
 

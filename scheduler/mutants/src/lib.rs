@@ -199,6 +199,12 @@ pub enum Mutant {
     ResolveUnseen,
     /// A task is charged only for the day on which it ends.
     ChargeLastDay,
+    /// A backup that is dated in the future counts as the latest.
+    TrustFutureDates,
+    /// Backups are pruned in the round that a jump of the clock sets off.
+    PruneAfterJump,
+    /// A volume that has only a backup is forgotten with its machine, although nobody has named it.
+    ForgetBackedUp,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

@@ -132,6 +132,10 @@ pub(crate) const AGENTS_PER_KEY_BYTES_MAX: usize = 16 << 20;
 /// ones get no address, and a warning says so.
 pub(crate) const NETWORK_ADDRESSES_MAX: usize = 20_000;
 
+/// Removed volumes of which the masters remember that they have backups, to say so when one of that name starts empty. The oldest
+/// are forgotten, and their backups stay.
+pub(crate) const REMOVED_BACKUP_NAMES_MAX: usize = 1_000;
+
 // Trees: the directories, files and images in the cluster's store, and volumes that move.
 
 /// Trees in the store. Each has a record in the replicated state. 409 beyond.

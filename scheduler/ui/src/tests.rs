@@ -516,6 +516,7 @@ fn a_stopped_deployment_has_the_time_of_its_failure() {
         reverts: None,
         after: Arc::default(),
         pods: Arc::default(),
+        down_members: Arc::default(),
     };
     let html = crate::pages::overview::progress(&deployment, Timestamp::from_millis(30_000)).into_string();
     assert!(html.contains(">stopped</span>") && html.contains(">30 s</time>"), "{html}");

@@ -125,6 +125,8 @@ impl BackupHistory {
                 origin: String::new(),
                 at,
                 bytes: 0,
+                saved_at: None,
+                misdated: None,
             }));
         }
         let state = &mut self.cluster.state;
@@ -192,6 +194,8 @@ impl BackupHistory {
                     origin,
                     at,
                     bytes,
+                    saved_at: None,
+                    misdated: None,
                 });
             }
         }

@@ -28,7 +28,9 @@ fn the_example_shop_takes_orders_is_dumped_and_outlives_its_databases_machine() 
         let checkout = cargo::root();
         let readme = fs::read_to_string(checkout.join("examples/shop/README.md"))?;
         let blocks = Vec::from_iter(readme.split("```").filter_map(|block| block.strip_prefix("text\n")));
-        let [deploy, order] = blocks[..] else { anyhow::bail!("the README has other commands: {blocks:?}") };
+        let [deploy, order, change_password] = blocks[..] else {
+            anyhow::bail!("the README has other commands: {blocks:?}")
+        };
 
         let mut site = Site::new(scratch, &MACHINES)?;
         for machine in 0..MACHINES.len() {
@@ -46,6 +48,10 @@ fn the_example_shop_takes_orders_is_dumped_and_outlives_its_databases_machine() 
         for line in [&format!("{admin} -u admin:sesame"), "cd shop; clusterctl compose run report"] {
             assert!(site.run(0, line)?.contains("orders in the last day: 1"), "{line}");
         }
+
+        site.run(0, &format!("cd shop\n{change_password}"))?;
+        let report = site.run(0, "cd shop; clusterctl compose run report")?;
+        assert!(report.contains("orders in the last day: 1"), "{report}");
 
         let target = tempfile::tempdir_in("/var/tmp")?;
         site.run(0, &format!("clusterctl backups enable {:?}", target.path()))?;

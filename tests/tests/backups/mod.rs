@@ -1,5 +1,6 @@
 //! Tests of scheduled backups, on machines that `init` and `join` have set up.
 
+mod bad_day;
 mod bucket;
 mod example_shop;
 

@@ -1,5 +1,6 @@
 //! Machines as one thing: their records and their removal, the front door, and memory by real use.
 
+mod bad_day;
 mod front_door;
 mod installed;
 mod memory;

@@ -96,8 +96,11 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
     run("compose down -v")?;
 
     assert!(run("backups list /shop")?.contains("/shop/wal"));
-    let refusal = run("backups restore /shop").unwrap_err().to_string();
-    assert!(refusal.contains("compose up"), "{refusal}");
+    run("backups restore /shop")?;
+    run("compose up")?;
+    assert_eq!(content()?, "oldold");
+    run("compose down -v")?;
+
     let said =
         String::from_utf8(cluster.clusterctl(&["backups", "restore", "/shop/data"])?.output()?.stderr)?;
     run(said.split('`').find_map(|part| part.strip_prefix("clusterctl ")).context(said.clone())?)?;
@@ -128,7 +131,8 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
     // A volume that is left over does not pass for the whole project.
     run("compose down")?;
     wait_until("the deletion", || run("volumes remove /shop/wal"))?;
-    let refusal = run("backups restore /shop").unwrap_err().to_string();
-    assert!(refusal.contains("whether it needs /shop/wal"), "{refusal}");
+    run("backups restore /shop")?;
+    run("compose up")?;
+    assert_eq!(content()?, "oldold");
     Ok(())
 }

@@ -11,6 +11,9 @@ use super::{LocalTask, Phase, TaskContext};
 use crate::core::checks::{CheckKey, ProbeResult, results};
 use crate::core::effect::{CheckTarget, Effect};
 
+/// Least time between two reports that only give another reason for the failure of a primary check, which runs every second.
+const REASON_PAUSE_MILLIS: u64 = 10_000;
+
 impl LocalTask {
     pub(in crate::core) fn start_checks(&self, cx: &mut TaskContext<'_>) {
         let (Some(app), Some(runtime)) = (self.app.clone(), self.own_runtime()) else {
@@ -94,14 +97,31 @@ impl LocalTask {
 
     /// Reports each change at once, since clients wait for it.
     fn on_primary_result(&mut self, result: &ProbeResult, cx: &mut TaskContext<'_>) {
-        let (reports, name) = (&mut self.report.readiness, PrimaryCheck::RESULT);
-        match (result, reports.iter().position(|report| report.name == name)) {
-            (ProbeResult::Passed(_), None) => {
-                reports.push(ReadinessReport { name: name.to_owned(), ready: true, last_response: None });
+        let report = match result {
+            ProbeResult::Passed(_) => {
+                ReadinessReport { name: PrimaryCheck::RESULT.to_owned(), ready: true, last_response: None }
             }
-            (ProbeResult::Failed(..), Some(position)) => drop(reports.remove(position)),
-            _ => return,
+            ProbeResult::Failed(reason, _) => ReadinessReport {
+                name: PrimaryCheck::FAILURE.to_owned(),
+                ready: false,
+                last_response: Some((0, String::new(), reason.clone())),
+            },
+            ProbeResult::Ignored | ProbeResult::NotRun(_) => return,
+        };
+
+        let is_own =
+            |known: &ReadinessReport| [PrimaryCheck::RESULT, PrimaryCheck::FAILURE].contains(&&*known.name);
+        let reports = &mut self.report.readiness;
+        if let Some(known) = reports.iter().find(|known| is_own(known)) {
+            let is_only_other_reason = known.ready == report.ready;
+            if *known == report
+                || is_only_other_reason && cx.now.millis_since(self.reported_at) < REASON_PAUSE_MILLIS
+            {
+                return;
+            }
         }
+        reports.retain(|known| !is_own(known));
+        reports.push(report);
         self.report_results(cx);
     }
 

@@ -190,6 +190,10 @@ impl BackupWork {
                 json!([bytes])
             }
             BackupAction::Check { reads_all } => repository.check(reads_all).map(|()| json!([]))?,
+            BackupAction::Redate => {
+                repository.redate(&serde_json::from_slice::<Vec<_>>(&body)?)?;
+                json!([])
+            }
             BackupAction::Prune(retention) => repository.prune(&origin, retention).map(|()| json!([]))?,
             BackupAction::RestoreVolumes { snapshot, directory, names } => {
                 let snapshot = repository.snapshot(&snapshot)?;

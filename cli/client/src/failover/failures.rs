@@ -73,7 +73,7 @@ impl FailoverErrors {
     /// Returns the error that ends the request.
     pub fn to_error(&self) -> ClientError {
         const CURE: &str = "A majority of the masters has to run and to reach each other; \
-                            `clusterctl masters` shows which do not";
+                            `clusterctl masters` shows which do not. If it is gone for good, run `clusterctl masters recover`";
         if let Some(message) = self.last_refusal.as_ref().filter(|_| self.lacks_agent || self.has_leader) {
             return ClientError::Unavailable(message.clone());
         }
@@ -162,7 +162,7 @@ mod tests {
             errors.to_error().to_string()
         };
         let cure = "A majority of the masters has to run and to reach each other; \
-                    `clusterctl masters` shows which do not";
+                    `clusterctl masters` shows which do not. If it is gone for good, run `clusterctl masters recover`";
         let refused = RequestFailure::NoConnection(ConnectionProblem::Refused);
         let no_answer = "it accepted the request and did not answer";
         for (failures, expected) in [

@@ -189,6 +189,11 @@ impl MasterClient {
         self.overrides_protection.set(true);
     }
 
+    /// Whether [`Self::override_protection`] was called.
+    pub fn overrides_protection(&self) -> bool {
+        self.overrides_protection.get()
+    }
+
     /// Sends a request whose response says nothing but that it has succeeded.
     pub async fn execute(&self, method: Method, path: &str, body: Option<&Value>) -> Result<(), ClientError> {
         self.call::<Value>(method, path, body).await.map(drop)

@@ -57,10 +57,13 @@ pub enum AgentsVerb {
     Remove {
         #[command(flatten)]
         agent: AgentArg,
-        /// Discard the data in its persistent volumes, too: apps and jobs begin again with empty ones. Without this option an
-        /// agent with persistent volumes is not removed.
+        /// Give up its volumes that have no other copy and no backup: their apps and jobs begin again with empty ones. Without this
+        /// option an agent with persistent volumes is not removed.
         #[arg(long)]
         wipe: bool,
+        /// Have this app, job or shared volume start empty, even if it has a mirror or a backup. Can be repeated.
+        #[arg(long, value_name = "NAME")]
+        start_empty: Vec<String>,
     },
     /// Revoke an agent whose machine may be compromised: its certificate is rejected immediately, and its tasks are
     /// replaced.

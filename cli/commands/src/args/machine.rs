@@ -164,6 +164,9 @@ pub struct UninstallArgs {
     /// Also delete their volumes, and the backups that upgrades have left.
     #[arg(long)]
     pub wipe: bool,
+    /// Have this app, job or shared volume start empty, even if it has a mirror or a backup. Can be repeated.
+    #[arg(long, value_name = "NAME", requires = "wipe")]
+    pub start_empty: Vec<String>,
     /// Don't drain them or tell the cluster, which then counts them as down. A machine that is dead is removed from the cluster.
     #[arg(long)]
     pub force: bool,
@@ -233,9 +236,12 @@ pub struct RemoveMachineArgs {
     /// Confirm that a machine that does not respond is off, and stays off.
     #[arg(long)]
     pub machine_is_off: bool,
-    /// Give up the volumes that have no mirror and cannot move.
+    /// Give up the volumes that cannot move, and have no other copy and no backup.
     #[arg(long)]
     pub wipe: bool,
+    /// Have this app, job or shared volume start empty, even if it has a mirror or a backup. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub start_empty: Vec<String>,
     /// Go on although the other machines lack the memory for its tasks.
     #[arg(long)]
     pub force: bool,

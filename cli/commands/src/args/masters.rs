@@ -49,14 +49,14 @@ pub enum MastersVerb {
                       stopped and never started again; agents that have seen the new cluster reject them."
     )]
     Restore(RestoreArgs),
-    /// Turn the last surviving master into a single-master cluster. Works offline, on files.
-    #[command(
-        after_help = "Example:\n  clusterctl masters recover --name m1 --data-dir /var/lib/gantry --yes\n\n\
-                            Use it when a majority of the masters is permanently lost. If a majority can still \
-                            be started, start it instead: no change is lost, and a dead master is replaced \
-                            with clusterctl master --join. A single survivor may lack changes that the \
-                            others had acknowledged. If several survive, recover the one that was up last."
-    )]
+    /// Go on with one surviving master, after a majority is lost for good.
+    #[command(after_help = "\
+Example:
+  clusterctl masters recover
+  clusterctl masters recover --name m1 --data-dir /var/lib/gantry --yes
+
+It finds the survivor over SSH, asks, and prints the next step on the way back to three masters. Changes
+that only the lost masters knew are gone, so if a majority can still be started, start it instead.")]
     Recover(RecoverArgs),
 }
 
@@ -103,11 +103,11 @@ pub struct RestoreArgs {
 
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// Name of the master that survived.
-    #[arg(long)]
+    /// Work on the files of the stopped master with this name, on this machine, instead of over SSH.
+    #[arg(long, default_value_t, hide_default_value = true)]
     pub name: String,
-    /// Data directory of this master.
-    #[arg(long, value_name = "DIR")]
+    /// Data directory of that master.
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/gantry", requires = "name")]
     pub data_dir: PathBuf,
     /// Confirm that the other masters are permanently lost, along with changes that only they had.
     #[arg(long)]

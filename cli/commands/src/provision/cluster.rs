@@ -11,6 +11,8 @@ use crate::args::ClientArgs;
 use crate::connection::master_client;
 use crate::contexts::{self, Context};
 use crate::host::ssh::SshAddress;
+use crate::output::terminal;
+use crate::shared::recovery;
 
 pub struct Cluster {
     runtime: Runtime,
@@ -50,6 +52,13 @@ impl Cluster {
         body: Option<&Value>,
     ) -> anyhow::Result<T> {
         Ok(self.runtime.block_on(self.master.call(method, path, body))?)
+    }
+
+    /// Prints the next step of a recovery. Returns `false` if there is none.
+    pub fn announce_next_step(&self) -> bool {
+        let Some(step) = self.runtime.block_on(recovery::next_step(&self.master)) else { return false };
+        terminal::announce(&terminal::printable(&step));
+        true
     }
 
     /// Returns the user's SSH address of a machine, or else the cluster's.

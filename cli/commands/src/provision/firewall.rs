@@ -51,7 +51,7 @@ pub fn missing_ingress_rule(facts: &Facts) -> Option<String> {
 
 /// Returns the command that lets containers behind Docker's bridge resolve names, if they can't.
 pub fn missing_resolver_rule(facts: &Facts) -> Option<String> {
-    let bridge = facts.closed_bridge.filter(|_| facts.agent.is_some())?;
+    let (Some(bridge), Some(_)) = (facts.closed_bridge, facts.agent) else { return None };
     Some(format!("ufw allow in on docker0 to {bridge} port 53 comment gantry"))
 }
 

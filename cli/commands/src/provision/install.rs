@@ -8,7 +8,7 @@ use api::NewJoinToken;
 
 use super::binary::{Binary, OWN_VERSION};
 use super::check::{self, AGENT_PORTS, Node, Obstacles};
-use super::cluster::{current_context, runtime};
+use super::cluster::{Cluster, current_context, runtime};
 use super::layout::address_choices;
 use super::machine::{Machine, for_each, retry};
 use super::upgrade_plan::{ClusterView, Service};
@@ -30,6 +30,11 @@ const INSTALL: &str = r#"umask 022; settings=$(cat); file=/etc/gantry/$1.conf; [
 trap '[ -e "$file" ] || [ ! -e "$file.old" ] || mv "$file.old" "$file"; rm -f "$file.old"' EXIT
 echo "$settings" | clusterctl install "$@" --settings - --no-start >/dev/null
 systemctl daemon-reload; systemctl --quiet enable "gantry-$1"; systemctl restart "gantry-$1""#;
+
+/// Prints where the master's data has gone.
+const SET_MASTER_ASIDE: &str = r#"systemctl stop gantry-master; kept=/var/backups/gantry/master-$(date -u +%Y%m%dT%H%M%SZ)
+umask 077; mkdir -p "$kept"; [ ! -d /var/lib/gantry/ ] || find /var/lib/gantry/ -mindepth 1 -maxdepth 1 -exec mv {} "$kept" \;
+echo "$kept""#;
 
 /// What a person has asked of new machines.
 pub struct Wishes<'a> {
@@ -144,7 +149,9 @@ pub fn join(client: &ClientArgs, args: &JoinArgs) -> anyhow::Result<()> {
     };
     let machines = Machine::inspect_all(&addresses)?;
     let view = add_to(&context.name, &addresses_in(&context), &machines, wishes, || Ok(()))?;
-    advise_on_masters(&view, if args.agent_only { &[] } else { &machines });
+    if !Cluster::connect(client, true).is_ok_and(|cluster| cluster.announce_next_step()) {
+        advise_on_masters(&view, if args.agent_only { &[] } else { &machines });
+    }
     Ok(())
 }
 
@@ -387,6 +394,7 @@ impl Installation<'_> {
             // Otherwise a master that lost its disk would start a second, empty cluster.
             machine.ssh.run("sed -i '/^bootstrap /d' /etc/gantry/master.conf", &[])?;
         } else if has_master {
+            self.set_former_master_aside(machine)?;
             self.enroll(member, Service::Master, &master)?;
         }
         let mut agent = vec![format!("--ip={ip}"), format!("--hostname={name}")];
@@ -398,6 +406,19 @@ impl Installation<'_> {
         self.enroll(member, Service::Agent, &agent)?;
         if self.wishes.host_dns {
             machine.report(machine.ssh.run("clusterctl install host-dns", &[])?.trim());
+        }
+        Ok(())
+    }
+
+    /// Empties the directory of a master that the cluster has gone on without, as in a recovery. It could not join with its old log.
+    fn set_former_master_aside(&self, machine: &Machine) -> anyhow::Result<()> {
+        let facts = &machine.facts;
+        if facts.master.is_some()
+            && self.view.master_of(facts).is_none()
+            && self.view.agent_of(facts).is_some()
+        {
+            let kept = machine.ssh.run(SET_MASTER_ASIDE, &[])?;
+            machine.report(&format!("the data of its former master is now in {}", kept.trim()));
         }
         Ok(())
     }

@@ -34,13 +34,23 @@ impl Machine {
         addresses.iter().map(Self::inspect).collect::<Result<_, _>>().context("nothing was changed")
     }
 
-    /// Returns the first of these machines whose master has a leader.
-    pub fn find_master(addresses: &[SshAddress]) -> Option<(Self, ClusterView)> {
-        let machines = addresses.iter().filter_map(|address| Self::inspect(address).ok());
-        machines.filter(|machine| machine.facts.master.is_some()).find_map(|machine| {
-            let view = machine.view().ok()?;
-            Some((machine, view))
-        })
+    /// Returns the first of these machines whose master has a leader. The error says what is wrong with each.
+    pub fn find_master(addresses: &[SshAddress]) -> anyhow::Result<(Self, ClusterView)> {
+        let mut failures = Vec::new();
+        for address in addresses {
+            let found = Self::inspect(address).and_then(|machine| {
+                ensure!(machine.facts.master.is_some(), "{address} has no master");
+                let view = machine.view()?;
+                Ok((machine, view))
+            });
+            match found {
+                Ok(found) => return Ok(found),
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+
+        ensure!(!failures.is_empty(), "the SSH address of no other machine is known");
+        Err(anyhow::Error::msg(failures.join("; ")))
     }
 
     pub fn report(&self, progress: &str) {

@@ -1,4 +1,4 @@
-//! Installs, checks, upgrades, replaces and removes Gantry on other machines, over SSH.
+//! Installs, checks, upgrades, replaces, recovers and removes Gantry on other machines, over SSH.
 //!
 //! The client keeps no record of its progress. Each run reads the machines (`machine`) and decides what is left (`layout`,
 //! `upgrade_plan`), and every step can be repeated, so the same command continues after an interruption.
@@ -10,6 +10,7 @@ mod firewall;
 mod install;
 mod layout;
 mod machine;
+mod recover;
 mod removal;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub fn handles(verb: &Verb) -> bool {
     match verb {
         Verb::Init(args) => !args.machines.is_empty(),
         Verb::Join(args) => !args.machines().is_empty(),
+        Verb::Recover(args) => args.name.is_empty(),
         Verb::Remote(RemoteVerb::Machines { verb }) => {
             !matches!(verb, None | Some(MachinesVerb::List | MachinesVerb::Forecast { .. }))
         }
@@ -45,6 +47,7 @@ pub fn run(client: &ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
     match verb {
         Verb::Init(args) => install::init(client, &args)?,
         Verb::Join(args) => install::join(client, &args)?,
+        Verb::Recover(args) => recover::run(client, &args)?,
         Verb::Upgrade(args) => upgrade::run(client, &args)?,
         Verb::Uninstall(args) => uninstall::run(client, &args)?,
         Verb::Remote(RemoteVerb::Machines { verb: Some(MachinesVerb::Check { open_firewall }) }) => {

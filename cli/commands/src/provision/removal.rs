@@ -20,10 +20,14 @@ use crate::args::{ClientArgs, RPC_PORT};
 use crate::connection::{has_status, refusal};
 use crate::host::ssh::SshAddress;
 use crate::output::terminal;
+use crate::shared::cluster::start_empty_query;
+use crate::shared::ids::url_segment;
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// Failed requests in a row that are repeated. The master that answers may be the one that leaves.
 const FAILURES_MAX: u32 = 3;
+/// How long the leader may take to miss a machine that was switched off.
+const MISSING_TIME: Duration = Duration::from_secs(7);
 const UNFINISHED: &str = "the same command continues";
 
 struct Removal<'a> {
@@ -31,12 +35,28 @@ struct Removal<'a> {
     args: &'a RemoveMachineArgs,
     is_off: bool,
     successor: Option<&'a SshAddress>,
+    /// The losses that the person has been told of.
+    given_up: Vec<String>,
+}
+
+/// Connects, and gives the leader time to miss a machine of which the person says that it is off.
+fn connect_once_missed(client: &ClientArgs, args: &RemoveMachineArgs) -> anyhow::Result<Cluster> {
+    let began = Instant::now();
+    loop {
+        let cluster = Cluster::connect(client, false)?;
+        let named = cluster.named(&args.machine);
+        let is_missed = named.is_empty() || named.iter().any(|machine| machine.state() == MachineState::Down);
+        if !args.machine_is_off || is_missed || began.elapsed() > MISSING_TIME {
+            return Ok(cluster);
+        }
+        std::thread::sleep(PAUSE);
+    }
 }
 
 pub fn remove(client: &ClientArgs, args: &RemoveMachineArgs) -> anyhow::Result<()> {
-    let cluster = Cluster::connect(client, false)?;
+    let cluster = connect_once_missed(client, args)?;
     let machine = only(&cluster.named(&args.machine), &args.machine)?;
-    Removal::agreed(&cluster, machine, args, None)?.finish(client)
+    Removal::agreed(&cluster, machine, args, None)?.finish(client, None)
 }
 
 pub fn replace(
@@ -45,7 +65,7 @@ pub fn replace(
     ssh: &SshAddress,
     options: &SshInstallArgs,
 ) -> anyhow::Result<()> {
-    let cluster = Cluster::connect(client, false)?;
+    let cluster = connect_once_missed(client, args)?;
     let context = cluster.context.as_ref().filter(|context| !context.machines.is_empty());
     let context = context.context(NEEDS_ROOT)?;
     let new = Machine::inspect(ssh).context("nothing was changed")?;
@@ -66,7 +86,7 @@ pub fn replace(
         // An interrupted run has left a master too many, or has taken the old one out.
         let is_continued = match old.master {
             Some(_) => seats.is_multiple_of(2),
-            None => old.unfinished.as_deref() == Some("replacement"),
+            None => old.lost_master || old.unfinished.as_deref() == Some("replacement"),
         };
         ensure!(
             is_continued || has_replaced(member),
@@ -100,7 +120,7 @@ pub fn replace(
     let role = agent.filter(|it| it.role != "*").map(|it| format!("--role={}", it.role));
     // An interrupted run may have removed the old master.
     let has_gap = seats == MASTERS - 1;
-    let masters = if master.is_some() || has_gap { usize::MAX } else { 0 };
+    let masters = if master.is_some() || old.lost_master || has_gap { usize::MAX } else { 0 };
     let mut members = addresses_in(context);
     members.retain(|member| {
         old.state() != MachineState::Down && !removal.is_off || Some(member) != cluster.ssh_of(old).as_ref()
@@ -131,9 +151,7 @@ pub fn replace(
     cluster
         .call::<MachineInfo>(Method::PATCH, &format!("/v1/machines/{}", successor.id), Some(&change))
         .context(UNFINISHED)?;
-    removal.finish(client)?;
-    terminal::announce("`clusterctl rebalance` moves tasks to the new machine.");
-    Ok(())
+    removal.finish(client, Some(successor))
 }
 
 impl<'a> Removal<'a> {
@@ -153,12 +171,15 @@ impl<'a> Removal<'a> {
             }
             forecast => forecast?,
         };
-        let removal = Self {
+        let mut removal = Self {
+            given_up: Vec::new(),
             is_off: args.machine_is_off || machine.state() == MachineState::Down && !args.yes,
             machine,
             args,
             successor,
         };
+        removal.given_up = removal.preview(cluster)?;
+
         let (name, is_dead) = (&removal.machine.name, removal.machine.state() == MachineState::Down);
         let effects = forecasts
             .iter()
@@ -173,6 +194,7 @@ impl<'a> Removal<'a> {
         }) {
             removal.report(&format!("{} {}", effect.name, effect.text));
         }
+        removal.given_up.iter().for_each(|loss| removal.report(loss));
         if !args.yes {
             let place = cluster
                 .context
@@ -184,7 +206,13 @@ impl<'a> Removal<'a> {
             let masters = cluster.machines.machines.iter().filter(|it| it.master.is_some()).count();
             let leaves_two = successor.is_none() && removal.machine.master.is_some() && masters == MASTERS;
             let action = action + if leaves_two { ", leaving two masters" } else { "" };
-            let data = if args.wipe { ", and GIVE UP the volumes that only it has" } else { "" };
+            let data = if !removal.given_up.is_empty() {
+                ", and GIVE UP that data"
+            } else if args.wipe {
+                ", and GIVE UP the volumes that only it has"
+            } else {
+                ""
+            };
             match is_dead {
                 true => require_consent(
                     &format!("{name} does not respond, and must be off and stay off. {action}{data}?"),
@@ -203,18 +231,34 @@ impl<'a> Removal<'a> {
         terminal::announce(&terminal::printable(&format!("{}: {progress}", self.machine.name)));
     }
 
+    /// Fails if the masters would refuse, and otherwise returns what would be given up.
+    fn preview(&self, cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+        // What a living machine needs depends on its successor, which is not there yet.
+        if self.successor.is_some() && self.machine.state() != MachineState::Down {
+            return Ok(Vec::new());
+        }
+        let path =
+            format!("/v1/machines/{}/removal?{}", self.machine.id, self.query(self.successor.is_some()));
+        match cluster.call::<MachineRemoval>(Method::GET, &path, None) {
+            // Masters of 0.6 have no such route.
+            Err(error) if has_status(&error, StatusCode::NOT_FOUND) => Ok(Vec::new()),
+            preview => Ok(preview?.given_up),
+        }
+    }
+
+    fn query(&self, keep: bool) -> String {
+        let RemoveMachineArgs { wipe, force, start_empty, .. } = self.args;
+        let mut query = format!("machineIsOff={}&wipe={wipe}&force={force}&keep={keep}", self.is_off);
+        query += &start_empty_query(start_empty);
+        query.extend(self.successor.map(|ssh| format!("&by={}", url_segment(&ssh.to_string()))));
+        query
+    }
+
     /// Repeats the request until the machine is gone, or with `keep` until its work is elsewhere.
     fn run(&self, cluster: &Cluster, keep: bool) -> anyhow::Result<()> {
-        let RemoveMachineArgs { wipe, force, deadline, timeout, .. } = self.args;
-        let by = self
-            .successor
-            .map(|ssh| format!("&by={}", ssh.to_string().replace('[', "%5B").replace(']', "%5D")));
-        let query = format!(
-            "machineIsOff={}&wipe={wipe}&force={force}&keep={keep}&deadline={}",
-            self.is_off,
-            deadline.as_secs()
-        );
-        let path = format!("/v1/machines/{}?{query}{}", self.machine.id, by.unwrap_or_default());
+        let RemoveMachineArgs { deadline, timeout, .. } = self.args;
+        let path =
+            format!("/v1/machines/{}?{}&deadline={}", self.machine.id, self.query(keep), deadline.as_secs());
         let (began, mut said, mut failures, mut has_tried_stop) = (Instant::now(), None, 0, false);
         loop {
             let progress: MachineRemoval = match cluster.call(Method::DELETE, &path, None) {
@@ -238,6 +282,8 @@ impl<'a> Removal<'a> {
             };
             failures = 0;
             if progress.is_over {
+                let untold = progress.given_up.iter().filter(|loss| !self.given_up.contains(loss));
+                untold.for_each(|loss| self.report(loss));
                 return Ok(());
             }
             if progress.needs_stop && !std::mem::replace(&mut has_tried_stop, true) {
@@ -275,7 +321,7 @@ impl<'a> Removal<'a> {
         Ok(())
     }
 
-    fn finish(&self, client: &ClientArgs) -> anyhow::Result<()> {
+    fn finish(&self, client: &ClientArgs, successor: Option<&MachineInfo>) -> anyhow::Result<()> {
         let (cluster, old) = (Cluster::connect(client, false)?, &self.machine);
         let was_cut_short = old.state() == MachineState::Down
             && old.unfinished.is_some()
@@ -307,12 +353,22 @@ impl<'a> Removal<'a> {
             && settings.hook_job.is_none_or(|job| job.is_empty())
             && cluster.machines.machines.iter().all(|other| outside(other) != addresses)
         {
-            terminal::announce(&format!("If DNS records or a balancer lead to {addresses}, change them."));
+            let to = successor.map(|new| format!(" to {}", outside(new))).unwrap_or_default();
+            terminal::announce(&format!(
+                "If DNS records or a balancer lead to {addresses}, change them{to}."
+            ));
         }
-        if old.master.is_some() && self.is_off {
+        if (old.master.is_some() || old.lost_master) && self.is_off {
             terminal::announce(
                 "Its disk has the cluster's keys. If someone else may get it, run `clusterctl ca rotate`.",
             );
+        }
+        if cluster.announce_next_step() {
+            return Ok(());
+        }
+
+        if successor.is_some() {
+            terminal::announce("`clusterctl rebalance` moves tasks to the new machine.");
         }
         if cluster.machines.machines.iter().filter(|machine| machine.master.is_some()).count() == 2 {
             terminal::announce(

@@ -33,7 +33,7 @@ pub fn run(client: &ClientArgs, args: &UninstallArgs) -> anyhow::Result<()> {
         .filter(|context| args.machines.iter().all(|address| addresses_in(context).contains(address)));
     let mut others = context.as_ref().map(addresses_in).unwrap_or_default();
     others.retain(|address| !args.machines.contains(address));
-    let rest = Machine::find_master(&others).filter(|_| !args.force);
+    let rest = if args.force { None } else { Machine::find_master(&others).ok() };
     if rest.is_none() && !args.force {
         check_no_master_is_left(&machines, context.is_some() && others.is_empty())?;
     }
@@ -62,7 +62,7 @@ pub fn run(client: &ClientArgs, args: &UninstallArgs) -> anyhow::Result<()> {
     }
     for machine in &machines {
         if let Some((master, view)) = &rest {
-            leave(machine, master, view, args.wipe)?;
+            leave(machine, master, view, args)?;
         }
         let kept = machine.ssh.run(include_str!("uninstall.sh"), &[UPGRADE_DIR, &args.wipe.to_string()])?;
         machine.report("uninstalled");
@@ -98,6 +98,7 @@ fn remove_dead(
             machine: dead.id,
             machine_is_off: true,
             wipe,
+            start_empty: args.start_empty.clone(),
             force: true,
             deadline,
             timeout,
@@ -128,7 +129,12 @@ fn check_no_master_is_left(machines: &[Machine], is_whole_context: bool) -> anyh
 }
 
 /// Takes a machine out of a cluster that goes on.
-fn leave(machine: &Machine, master: &Machine, view: &ClusterView, wipe: bool) -> anyhow::Result<()> {
+fn leave(
+    machine: &Machine,
+    master: &Machine,
+    view: &ClusterView,
+    args: &UninstallArgs,
+) -> anyhow::Result<()> {
     if let Some(name) = view.master_of(&machine.facts).and_then(|own| own.name.as_deref()) {
         machine.report("removing the master");
         master.clusterctl(&["masters", "remove", name])?;
@@ -139,7 +145,9 @@ fn leave(machine: &Machine, master: &Machine, view: &ClusterView, wipe: bool) ->
         master.clusterctl(&["agents", "drain", &agent.id, "--deadline", "5m"])?;
     }
     machine.ssh.run("systemctl stop gantry-agent", &[])?;
-    let remove: Vec<_> =
-        ["agents", "remove", &agent.id].into_iter().chain(wipe.then_some("--wipe")).collect();
+
+    let mut remove = vec!["agents", "remove", &agent.id];
+    remove.extend(args.wipe.then_some("--wipe"));
+    remove.extend(args.start_empty.iter().flat_map(|name| ["--start-empty", name]));
     retry(DISCONNECT_TIMEOUT, || master.clusterctl(&remove)).map(drop)
 }

@@ -41,3 +41,8 @@ pub fn policy_path(group: &str) -> String {
 pub fn path_of(volume: &VolumeInfo) -> String {
     format!("/v1/volumes/{}", url_segment(&volume.task_id))
 }
+
+/// Returns the parameters that name volumes which are to start empty, each after a `&`.
+pub fn start_empty_query(names: &[String]) -> String {
+    names.iter().map(|name| format!("&startEmpty={}", url_segment(name))).collect()
+}

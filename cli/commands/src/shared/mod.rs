@@ -26,6 +26,7 @@ pub mod misspelt;
 pub mod network;
 pub mod plan;
 pub mod question;
+pub mod recovery;
 pub mod releases;
 pub mod routes;
 #[cfg(test)]

@@ -166,6 +166,11 @@ pub fn print_effects(effects: &ReleaseEffects, only_plans: bool) {
         ("image", &effects.changed_images, "replaced"),
         ("job", &effects.changed_jobs, "changed"),
         ("job", &effects.removed_jobs, "removed"),
+        (
+            "data of the members of",
+            &effects.removed_members,
+            "set aside. A service with another name starts empty",
+        ),
         ("route", &effects.added_routes, "added"),
         ("route", &effects.removed_routes, "removed"),
         (

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use base::cold::{ColdCollect, ColdSort};
 use base::time::Timestamp;
 use blobs::Capture;
+use rustic_core::jiff::Zoned;
 use rustic_core::jiff::tz::TimeZone;
 use rustic_core::repofile::{SnapshotFile, SnapshotId};
 use rustic_core::{
@@ -29,6 +30,8 @@ use crate::watch::{Watch, damaged};
 /// How much a check reads of random packs, and how much it restores of a random snapshot.
 const SAMPLE_BYTES: u64 = 256 << 20;
 const LARGE_INDEX_BYTES: u32 = 1 << 20;
+/// Begins the tag that keeps the wrong date of a snapshot whose time was corrected.
+const MISDATED_TAG: &str = "gantry-misdated=";
 
 /// A repository, for one piece of work.
 pub struct Repository {
@@ -269,6 +272,34 @@ impl Repository {
         fastrand::choice(latest.values()).map_or(Ok(()), |id| self.snapshot(id)?.restore_sample(SAMPLE_BYTES))
     }
 
+    /// Stores the corrected dates of these snapshots. A snapshot cannot change, so each is saved anew and gets another id.
+    pub fn redate(&self, corrected: &[BackupSnapshot]) -> io::Result<()> {
+        let present = self.snapshots()?;
+        let repository = self.open()?;
+
+        for snapshot in corrected {
+            let Some(misdated) = snapshot.misdated else { continue };
+            let id: SnapshotId = self.watch.explain(snapshot.id.parse())?;
+            tracing::info!(%id, of = snapshot.subject.name(), from = %misdated, to = %snapshot.at, "correcting the date of a backup");
+
+            // An earlier call may have ended between the two steps.
+            let is_saved = present.iter().any(|other| {
+                other.subject == snapshot.subject
+                    && other.origin == snapshot.origin
+                    && other.misdated == Some(misdated)
+            });
+            if !is_saved {
+                let mut file: SnapshotFile = self.watch.explain(repository.get_file(&id))?;
+                file.time = snapshot.at.to_jiff().unwrap_or_default().to_zoned(TimeZone::UTC);
+                file.tags.add(format!("{MISDATED_TAG}{misdated}"));
+                file.original = Some(id);
+                self.watch.explain(repository.save_snapshots(vec![file]))?;
+            }
+            self.watch.explain(repository.delete_snapshots(&[id]))?;
+        }
+        Ok(())
+    }
+
     /// Deletes the expired snapshots of `origin`. Their data is only marked, and a later call deletes it after 23 hours, or takes it
     /// back if a backup has used it meanwhile.
     pub fn prune(&self, origin: &str, retention: Retention) -> io::Result<()> {
@@ -300,7 +331,13 @@ fn describe(id: SnapshotId, file: &SnapshotFile) -> Option<BackupSnapshot> {
         id: id.to_hex().to_string(),
         subject,
         origin: file.hostname.clone(),
-        at: Timestamp::from_millis(file.time.timestamp().as_millisecond().try_into().ok()?),
+        at: timestamp(&file.time)?,
         bytes: file.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed),
+        saved_at: file.summary.as_ref().and_then(|summary| timestamp(&summary.backup_start)),
+        misdated: file.tags.iter().find_map(|tag| tag.strip_prefix(MISDATED_TAG)?.parse().ok()),
     })
+}
+
+fn timestamp(time: &Zoned) -> Option<Timestamp> {
+    Some(Timestamp::from_millis(time.timestamp().as_millisecond().try_into().ok()?))
 }

@@ -57,6 +57,24 @@ fn a_volume_comes_back_with_its_links_modes_times_and_attributes_under_another_n
 }
 
 #[test]
+fn a_corrected_date_is_stored_once_and_keeps_the_data() {
+    let [dir, from] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let open = create(dir.path());
+    shell(from.path(), "mkdir data; echo rows > data/file");
+    open().save_directory(&Cluster, "own", AT, from.path()).unwrap();
+    let wrong = open().snapshots().unwrap().remove(0);
+
+    let right = Timestamp::from_millis(1_700_000_000_000);
+    open().redate(&[BackupSnapshot { at: right, misdated: Some(AT), ..wrong.clone() }]).unwrap();
+    let [stored] = &open().snapshots().unwrap()[..] else { panic!("there is not exactly one") };
+    assert_eq!((stored.at, stored.misdated, &stored.subject), (right, Some(AT), &wrong.subject));
+
+    let mut archive = Vec::new();
+    open().snapshot(&stored.id).unwrap().write_volumes(&["data".into()], &mut archive).unwrap();
+    assert!(archive.windows(4).any(|part| part == b"rows"));
+}
+
+#[test]
 fn a_backup_stages_only_what_changes_after_its_draft_and_never_shows_that() {
     let [dir, from, staging, to] = [(); 4].map(|()| tempfile::tempdir().unwrap());
     let open = create(dir.path());
@@ -148,6 +166,8 @@ fn retention_keeps_the_last_of_each_period_and_all_of_other_clusters() {
             origin: "own".into(),
             at,
             bytes: 0,
+            saved_at: None,
+            misdated: None,
         })
         .collect();
     all[0].origin = "other".into();

@@ -48,6 +48,8 @@ pub enum BackupAction {
     RestoreUploads { snapshot: String },
     /// Answers with a file, or with a tar archive of a directory.
     Download { snapshot: String, path: String },
+    /// Stores the corrected dates of the snapshots in the body. Results in an empty list. Since protocol 12.
+    Redate,
 }
 
 /// What is saved with the state of a cluster.

@@ -84,6 +84,9 @@ described_objects! {
         /// The id and the epoch of the cluster that has made it, if that is neither this one nor one that it was restored from.
         pub other_cluster: Option<String>,
         pub at: Timestamp,
+        /// The date that it got from a clock that was ahead. `at` is then the latest time at which it can have been made.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub misdated: Option<Timestamp>,
         pub bytes: u64,
     }
 

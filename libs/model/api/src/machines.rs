@@ -28,6 +28,9 @@ described_objects! {
         pub ssh: Option<String>,
         /// The name of the machine whose place it has taken.
         pub replaces: Option<String>,
+        /// Whether it had a master until `masters recover`, so that its successor gets one.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        pub lost_master: bool,
         /// What it is drained for.
         #[schemars(extend("enum" = ["reboot", "rebootCordoned", "removal", "replacement", null]))]
         pub unfinished: Option<Keyword>,
@@ -50,6 +53,9 @@ described_objects! {
         pub waits_for: Option<String>,
         /// Whether all that is left is to stop its agent.
         pub needs_stop: bool,
+        /// A sentence for each volume that is given up.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub given_up: Vec<String>,
     }
 
     /// What the loss of each machine would do.

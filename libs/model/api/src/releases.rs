@@ -143,6 +143,12 @@ described_objects! {
         pub kept_passwords: Vec<String>,
         /// The apps with data whose tasks would be replaced.
         pub restarted_with_data: Vec<String>,
+        /// A warning for each app that would have fewer members.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub fewer_members: Vec<String>,
+        /// The apps with members that would be removed.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub removed_members: Vec<String>,
     }
 
     /// The variables of a group, by their names. `db.env:USER` is one for the env file `db.env`.

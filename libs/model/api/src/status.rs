@@ -47,6 +47,9 @@ described_objects! {
         pub causes: Vec<CauseInfo>,
         /// Number of further causes.
         pub causes_left_out: usize,
+        /// After `masters recover`: what is left to do, in order. Each sentence has its command between backticks, and its cost.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub recovery: Vec<String>,
     }
 
     /// A problem with those that follow from it, such as a lost machine with the apps that had tasks there.
@@ -201,6 +204,12 @@ described_objects! {
         /// Whether it gets the traffic, if the app has a `primaryCheck`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub primary: Option<bool>,
+        /// Why its `primaryCheck` fails, while the app has no primary.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub primary_failure: Option<String>,
+        /// Its name, such as `db-1`, if the app has `members`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub member: Option<String>,
         /// How often its instance was started again, also by earlier versions of the app.
         pub restarts: u32,
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -38,6 +38,12 @@ described_objects! {
         /// Extension: whether it gets the traffic, if the app has a `primaryCheck`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub primary: Option<bool>,
+        /// Extension: why its `primaryCheck` fails, while the app has no primary.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub primary_failure: Option<String>,
+        /// Extension: its name, such as `db-1`, if the app has `members`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub member: Option<String>,
         /// Extension: why the task does not run as wanted, or was started again lately.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub reason: Option<String>,

@@ -36,6 +36,12 @@ described_objects! {
         /// The index of the instance, or its name in a job, if it has one.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub instance: Option<String>,
+        /// The name of the member, such as `db-1`, if the app has `members`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub member: Option<String>,
+        /// Only of a member: whether the others are a healthy majority, from which it can be rebuilt.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub rebuildable: Option<bool>,
         /// The host name of the agent that has them.
         pub host: String,
         pub agent_id: String,

@@ -24,6 +24,7 @@ enum Fact {
     Front(FrontProxies),
     Page(String, String),
     Withdrawn(IpAddr),
+    Door(SocketAddr),
 }
 
 impl RouteRow {
@@ -54,6 +55,7 @@ impl Row for RouteRow {
         let challenges = part.challenges.into_iter().map(|(token, answer)| Fact::Challenge(token, answer));
         let front = (!part.front.is_empty()).then_some(Fact::Front(part.front));
         let own = front.into_iter().chain(part.withdrawn.into_iter().map(Fact::Withdrawn));
+        let own = own.chain(part.doors.into_iter().map(Fact::Door));
         rows.extend(certificates.chain(challenges).chain(own).map(|fact| Self(source.into(), 0, fact)));
         rows
     }
@@ -76,6 +78,7 @@ impl Row for RouteRow {
                     table.ports.push(PortRoute { backends: take(&mut backends), alive, ..*route });
                 }
                 Fact::Withdrawn(ip) => table.withdrawn.push(ip),
+                Fact::Door(address) => table.doors.push(address),
                 Fact::Front(front) => table.front = front,
                 Fact::Certificate(name, pem) => _ = table.certificates.entry(name).or_insert(*pem),
                 Fact::Challenge(token, answer) => _ = table.challenges.insert(token, answer),

@@ -20,6 +20,6 @@ pub use reports::{
 };
 pub use rules::{AuthUrl, BasicAuth, ForwardAuth, PageKind, RateLimit, RouteRules, parse_network};
 pub use table::{
-    BackendProtocol, HttpRoute, PathMatch, PemCertificate, PortRoute, PortTransport, RoutingTable,
-    WeightedBackend,
+    BackendProtocol, HttpRoute, LEADERLESS_HEADER, PathMatch, PemCertificate, PortRoute, PortTransport,
+    READINESS_PATH, RoutingTable, WeightedBackend,
 };

@@ -12,6 +12,11 @@ use serde::{Deserialize, Serialize};
 use crate::front::FrontProxies;
 use crate::rules::{RouteRules, is_default};
 
+/// Where an ingress says whether balancers are to send visitors to it.
+pub const READINESS_PATH: &str = "/.well-known/gantry-ready";
+/// A header in that answer while its agent has no leader.
+pub const LEADERLESS_HEADER: &str = "gantry-leaderless";
+
 /// Everything that an ingress serves. Whoever builds it has decided who owns each host and port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -35,6 +40,12 @@ pub struct RoutingTable {
     /// The machines whose ingresses serve on, but tell balancers that they are not ready. An ingress gets only its own.
     #[serde(skip_serializing_if = "is_default")]
     pub withdrawn: Vec<IpAddr>,
+    /// Where some ingresses are reached from outside the private network. An ingress gets none: they are for its agent.
+    #[serde(skip_serializing_if = "is_default")]
+    pub doors: Vec<SocketAddr>,
+    /// Set by the agent while it has no leader, so that the table may be outdated.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_leaderless: bool,
 }
 
 impl RoutingTable {

@@ -100,6 +100,12 @@ pub struct BackupSnapshot {
     pub at: Timestamp,
     /// The size of its files.
     pub bytes: u64,
+    /// When it was saved, by the clock of the agent. Since protocol 12.
+    #[serde(default)]
+    pub saved_at: Option<Timestamp>,
+    /// The date that it got from a clock that was ahead, if `at` has been corrected. Since protocol 12.
+    #[serde(default)]
+    pub misdated: Option<Timestamp>,
 }
 
 impl BackupSnapshot {
@@ -139,10 +145,13 @@ impl Default for Retention {
 
 impl Retention {
     /// Returns the ids of the snapshots that `origin` may delete. Only its own later backups of the same subject displace one, so
-    /// neither time, nor a new cluster, nor a new volume of the same name does.
+    /// neither time, nor a new cluster, nor a new volume of the same name does. One whose date was wrong neither displaces another
+    /// nor is displaced, since its age is only estimated.
     pub fn expired(self, snapshots: &[BackupSnapshot], origin: &str) -> Vec<String> {
         let mut series: BTreeMap<&BackupSubject, Vec<&BackupSnapshot>> = BTreeMap::new();
-        for snapshot in snapshots.iter().filter(|snapshot| snapshot.origin == origin) {
+        for snapshot in
+            snapshots.iter().filter(|snapshot| snapshot.origin == origin && snapshot.misdated.is_none())
+        {
             series.entry(&snapshot.subject).or_default().push(snapshot);
         }
         let mut expired = Vec::new();
@@ -186,6 +195,8 @@ mod tests {
             origin: "own".into(),
             at: Timestamp::default().plus_seconds(hour * 3600),
             bytes: if hour < 2 { 1 << 20 } else { 0 },
+            saved_at: None,
+            misdated: None,
         };
         for (hours, expected) in
             [(47, [true, true]), (48, [false, true]), (169, [false, true]), (170, [false, false])]

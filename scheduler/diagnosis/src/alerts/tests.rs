@@ -40,6 +40,15 @@ fn problems_are_sent_together_when_one_has_lasted_without_a_break() {
 }
 
 #[test]
+fn the_end_of_an_outage_is_not_sent_during_the_next_one() {
+    let first = [of_app("/a", Severity::Critical)];
+    let next = [of_app("/b", Severity::Critical)];
+    assert_eq!(due(&first, &[(0, &[]), (50, &next), (60, &next)]), [0, 0]);
+    assert_eq!(due(&first, &[(0, &[]), (50, &next), (60, &next), (110, &next)]), [1, 1]);
+    assert_eq!(due(&first, &[(0, &[]), (50, &next), (60, &next), (70, &[])]), [0, 1]);
+}
+
+#[test]
 fn a_known_problem_is_sent_again_only_when_it_becomes_critical() {
     let [critical, warning, notice] =
         [Severity::Critical, Severity::Warning, Severity::Notice].map(|severity| [of_app("/a", severity)]);

@@ -11,9 +11,16 @@ pub fn of_change(state: &State, put: &[PutApp], is_rollback: bool) -> Vec<String
     let asks = |app: &App| app.mirror.is_some() || app.failover.is_some();
     let mut warnings = Vec::new();
     for new in put.iter().map(|put| &put.app.0) {
+        for warning in fresh_starts(state, new) {
+            // Several apps may mount one volume.
+            if !warnings.contains(&warning) {
+                warnings.push(warning);
+            }
+        }
         let Some(old) = state.app(&new.id).map(|entry| &entry.app).filter(|old| old.has_local_data()) else {
             continue;
         };
+        warnings.extend(fewer_members(old, new));
         warnings.extend(swapped_volumes(state, old, new));
         if old.failover.is_some() && new.failover.is_none() {
             warnings.push(format!(
@@ -38,6 +45,41 @@ pub fn of_change(state: &State, put: &[PutApp], is_rollback: bool) -> Vec<String
         }
     }
     warnings
+}
+
+/// Describes the volumes that an app gets empty, although earlier ones of the same name have backups.
+fn fresh_starts(state: &State, app: &App) -> Vec<String> {
+    let Some(backups) = &state.backups else { return Vec::new() };
+    let mut names = app.shared_volume_ids();
+    names.retain(|id| state.shared_claim(id).is_none_or(|claim| !claim.has_data));
+    if app.has_persistent_volumes() && state.volume_claims(&app.id).next().is_none() {
+        names.insert(app.id.to_string());
+    }
+
+    let warning = |name: String| {
+        let at = backups.last_backup_named(&name)?;
+        let remedy = if app.members && name == app.id.as_str() {
+            format!("`clusterctl backups list {name}` shows all")
+        } else {
+            format!("To go on with that, run `clusterctl backups restore {name}` before the next backup")
+        };
+        Some(format!(
+            "{name} starts empty, but an earlier volume of this name has a backup from {at}. {remedy}"
+        ))
+    };
+    names.into_iter().filter_map(warning).collect()
+}
+
+/// Returns the warning for a change that leaves an app with fewer members. Only their database knows how many it needs.
+pub fn fewer_members(old: &App, new: &App) -> Option<String> {
+    let is_fewer = old.members && new.members && (1..old.instances).contains(&new.instances);
+    is_fewer.then(|| {
+        format!(
+            "{} goes from {} to {} members. Unless its database has been told so, it still counts the others, and stops without a \
+             majority of them. Their volumes stay, so going back to {1} undoes this",
+            new.id, old.instances, new.instances
+        )
+    })
 }
 
 /// Describes the mounts that get another volume in place of one with data, as when a volume is renamed.

@@ -214,6 +214,7 @@ mod tests {
             reverts: None,
             after: Arc::default(),
             pods: Arc::default(),
+            down_members: Arc::default(),
         }
     }
 

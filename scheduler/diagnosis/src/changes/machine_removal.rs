@@ -8,8 +8,8 @@ use planner::placement::PlanOptions;
 use state::agent_condition::ObservedConditions;
 use state::{Agent, Presence, ReplicaRole, Scheduling, State, Volume, VolumeTransferKind, short_task};
 
+use super::abandoned_volumes::Abandonment;
 use crate::forecast::shortages_without;
-use crate::reasons::Recovery;
 
 /// What the person has said.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,7 +43,16 @@ pub enum RemovalStep {
     Leave(Option<String>),
 }
 
-/// Returns the next step, or why the removal must not go on.
+/// The next step of a removal, and what the removal costs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemovalPlan {
+    /// The step.
+    pub step: RemovalStep,
+    /// A sentence for each volume that is given up.
+    pub given_up: Vec<String>,
+}
+
+/// Like [`plan`], for a person who names no volume.
 pub fn next_step(
     state: &State,
     agents: &ObservedConditions,
@@ -51,18 +60,32 @@ pub fn next_step(
     terms: RemovalTerms,
     options: PlanOptions<'_>,
 ) -> Result<RemovalStep, String> {
+    let command = format!("clusterctl machines remove {}", agent.info.hostname);
+    let abandonment = Abandonment { command: &command, wipes: terms.wipes, ..Abandonment::default() };
+    plan(state, agents, agent, terms, abandonment, options).map(|plan| plan.step)
+}
+
+/// Returns the next step, or why the removal must not go on.
+pub fn plan(
+    state: &State,
+    agents: &ObservedConditions,
+    agent: &Agent,
+    terms: RemovalTerms,
+    abandonment: Abandonment<'_>,
+    options: PlanOptions<'_>,
+) -> Result<RemovalPlan, String> {
     let (id, host) = (&agent.id, &agent.info.hostname);
     if agent.presence == Presence::NotLost && agents.is_awaited(id) {
-        return Ok(RemovalStep::Wait(format!("{host} has not connected to the new leader yet")));
+        let step = RemovalStep::Wait(format!("{host} has not connected to the new leader yet"));
+        return Ok(RemovalPlan { step, given_up: Vec::new() });
     }
-    let is_away = |id: &AgentId| {
-        agents.silent_seconds(id).is_some()
-            || state.agents.get(id).is_none_or(|it| it.presence == Presence::Lost)
-    };
-    let (is_dead, mirrored) = (is_away(id), state.mirror_sets());
-    let has_mirror = |volume: &Volume<'_>| volume.snapshot().is_ok_and(|snapshot| snapshot.copy.agent == *id);
-    if let Some(volume) =
-        mirrored.iter().find(|it| has_mirror(it) && is_away(&it.first().agent) && !terms.wipes)
+    abandonment.check_names(state, id)?;
+
+    let is_dead = is_away(state, agents, id);
+    let is_needed =
+        |volume: &Volume<'_>| has_mirror_on(volume, id) && is_away(state, agents, &volume.first().agent);
+    if let Some(volume) = state.mirror_sets().into_iter().find(is_needed)
+        && !terms.wipes
     {
         return Err(format!(
             "{host} has the mirror of {}, whose own machine does not respond. `clusterctl status` shows how to go on with it",
@@ -75,14 +98,49 @@ pub fn next_step(
             "{host} does not respond, so its tasks may still run. Make sure that it is off and stays off, and add --machine-is-off"
         ));
     }
-    let mut steps = Vec::new();
-    for volume in &volumes {
-        steps.extend(match is_dead || agents.is_disk_dead(id) {
-            true if state.can_be_rebuilt(volume.first(), |task| is_away(&task.agent)) => None,
-            true => without_source(state, volume, is_dead, terms)?,
-            false => with_source(state, volume, agent, terms)?,
-        });
+
+    // Each volume needs a step, or stays behind.
+    let (mut steps, mut left) = (Vec::new(), Vec::new());
+    for volume in volumes {
+        let step = if volume.claims.iter().all(|claim| abandonment.names(claim)) {
+            None
+        } else if is_dead || agents.is_disk_dead(id) {
+            without_source(&volume, is_dead)
+        } else {
+            with_source(state, &volume, agent, terms)?
+        };
+        match step {
+            Some(step) => steps.push(step),
+            None => left.push(volume),
+        }
     }
+    let given_up = abandonment.judge(state, &left, |task| is_away(state, agents, &task.agent))?;
+
+    let step = step_after_checks(state, agents, agent, terms, steps, options)?;
+    Ok(RemovalPlan { step, given_up })
+}
+
+fn is_away(state: &State, agents: &ObservedConditions, id: &AgentId) -> bool {
+    agents.silent_seconds(id).is_some() || state.agents.get(id).is_none_or(|it| it.presence == Presence::Lost)
+}
+
+fn has_mirror_on(volume: &Volume<'_>, agent: &AgentId) -> bool {
+    volume.snapshot().is_ok_and(|snapshot| snapshot.copy.agent == *agent)
+}
+
+/// Chooses the next step of a removal that loses nothing without consent. `steps` are those that its volumes need.
+fn step_after_checks(
+    state: &State,
+    agents: &ObservedConditions,
+    agent: &Agent,
+    terms: RemovalTerms,
+    steps: Vec<RemovalStep>,
+    options: PlanOptions<'_>,
+) -> Result<RemovalStep, String> {
+    let (id, host) = (&agent.id, &agent.info.hostname);
+    let is_away = |id: &AgentId| is_away(state, agents, id);
+    let has_mirror = |volume: &Volume<'_>| has_mirror_on(volume, id);
+    let (is_dead, mirrored) = (is_away(id), state.mirror_sets());
     if !agent.is_draining() {
         let shortages =
             if is_dead || terms.is_forced { Vec::new() } else { shortages_without(state, agent, options) };
@@ -162,39 +220,18 @@ fn with_source(
     }
 }
 
-fn without_source(
-    state: &State,
-    volume: &Volume<'_>,
-    is_dead: bool,
-    terms: RemovalTerms,
-) -> Result<Option<RemovalStep>, String> {
+/// Returns `None` for a volume that has no mirror to go on with.
+fn without_source(volume: &Volume<'_>, is_dead: bool) -> Option<RemovalStep> {
     let (claim, name) = (volume.first(), volume.first().path());
     let transfer = claim.copies.transfer.as_ref().filter(|transfer| !transfer.kind.reads_data());
     // A failover waits for tasks that a dead machine will never report.
     let is_stuck = |kind| kind == VolumeTransferKind::Failover && is_dead && volume.tasks().next().is_some();
     if let Some(transfer) = transfer.filter(|transfer| !is_stuck(transfer.kind)) {
-        return Ok(Some(RemovalStep::Wait(format!("the {} of {name} is in progress", transfer.kind.name()))));
+        return Some(RemovalStep::Wait(format!("the {} of {name} is in progress", transfer.kind.name())));
     }
-    if !terms.wipes
-        && claim.task.app().and_then(|app| state.majority_of(app, |_| false)).is_some_and(|it| it.all > 1)
-    {
-        return Err(format!(
-            "{name} has no healthy majority from which its member on that machine could be rebuilt, and that may have the last \
-             writes. Repeat the command when the other members are healthy, or give up that data with --wipe"
-        ));
-    }
-    match (volume.best_replica(None).map(|best| best.role), Recovery::of(state, volume, is_dead)) {
-        (Some(ReplicaRole::Mirror), _) => Ok(Some(RemovalStep::FailOver(claim.task.clone()))),
-        // `--wipe` is for what has no copy at all.
-        (_, Some(recovery)) if !terms.wipes || volume.snapshot().is_ok() => Err(format!(
-            "{name} is only on that machine and in a backup. First, {recovery}. Then repeat the command"
-        )),
-        _ if terms.wipes => Ok(None),
-        (Some(_), _) => {
-            Err(format!("{name} has only a backup, and no machine has room to restore it. Add one first"))
-        }
-        _ => Err(format!(
-            "{name} has no mirror and no backup. Start the machine again, or give up that data with --wipe"
-        )),
-    }
+
+    // The other members are more recent than any mirror.
+    let has_peers = volume.apps().any(|app| app.members && app.instances > 1);
+    let best = volume.best_replica(None).map(|best| best.role);
+    (!has_peers && best == Some(ReplicaRole::Mirror)).then(|| RemovalStep::FailOver(claim.task.clone()))
 }

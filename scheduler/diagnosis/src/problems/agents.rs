@@ -9,7 +9,7 @@ use state::agent_condition::ObservedConditions;
 use state::{Agent, MachineWork, Presence, Scheduling, State};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
-use crate::reasons::{Advice, NamedAgent, ProblemReason, SuggestedCommand};
+use crate::reasons::{Advice, NamedAgent, ProblemReason, SuggestedCommand, replace_command};
 use crate::waits::awaits_silent_agent;
 
 const REBOOT: &str = "a reboot";
@@ -22,7 +22,7 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let found = agent_problems(state, agent, agents, &shared_hosts, now).into_iter();
         let name = agent.name_in_commands(&shared_hosts);
         let is_off = agents.refusal(&agent.id).is_none();
-        found.map(move |problem| match is_off && keeps_data(state, agent) {
+        let found = found.map(move |problem| match is_off && keeps_data(state, agent) {
             _ if is_off && state.is_of_lost_cluster(&agent.id) => Problem {
                 reason: ProblemReason::LostWithCluster,
                 command: "clusterctl backups".to_owned(),
@@ -31,7 +31,8 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             true => with_last_shortage(lost_data(problem, state, agent, name), agents, agent),
             false if problem.cause == ProblemCause::Scheduling => with_silent_agent(problem, view, agent),
             false => with_last_shortage(problem, agents, agent),
-        })
+        });
+        found.map(move |problem| with_replacement(problem, state, agent))
     })
 }
 
@@ -164,6 +165,25 @@ fn with_silent_agent(problem: Problem, view: ClusterView<'_>, agent: &Agent) -> 
         Some(reason) => Problem { reason, ..problem },
         None => problem,
     }
+}
+
+/// Adds to the problem of a machine that does not respond how it is replaced.
+fn with_replacement(problem: Problem, state: &State, agent: &Agent) -> Problem {
+    let is_away = matches!(
+        problem.reason,
+        ProblemReason::AgentSilent(_)
+            | ProblemReason::LostWithTask(_)
+            | ProblemReason::LostWithTasks(..)
+            | ProblemReason::LostWithData(_)
+            | ProblemReason::LostWithMirrors(_)
+    );
+    if is_away && let Some(command) = replace_command(state, agent) {
+        return Problem {
+            reason: ProblemReason::Replaceable { reason: problem.reason.into(), command },
+            ..problem
+        };
+    }
+    problem
 }
 
 /// Adds to the problem of an agent that is away what its machine lacked before.

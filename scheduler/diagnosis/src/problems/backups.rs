@@ -1,11 +1,11 @@
 //! Finds backups that have failed, are overdue or have shrunk, and data that waits to be restored.
 
 use base::time::Timestamp;
-use spec::backups::BackupSubject;
+use spec::backups::{BackupSubject, RECENT_SECONDS};
 use state::{Backups, short_task};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
-use crate::reasons::ProblemReason;
+use crate::reasons::{ClockGap, ProblemReason};
 
 /// How long after its scheduled time a backup is overdue.
 const OVERDUE_SECONDS: u64 = 12 * 3600;
@@ -46,10 +46,18 @@ pub(super) fn problems(view: ClusterView<'_>) -> Vec<Problem> {
             ProblemReason::Rehearsal,
         )
     });
+    let recent = backups.misdated.filter(|(found_at, _)| view.now < found_at.plus_seconds(RECENT_SECONDS));
+    let misdated = recent.map(|(found_at, ahead_millis)| {
+        let reason = ProblemReason::BackupsMisdated(ClockGap(ahead_millis));
+        let name = "cluster".to_owned();
+        let problem = Problem::new(Severity::Notice, ProblemKind::Backup, name, ProblemCause::Backup, reason);
+        Problem { since: Some(found_at), ..problem }
+    });
     let mut seen = std::collections::BTreeSet::new();
     awaited
         .chain(failed)
         .chain(rehearsal)
+        .chain(misdated)
         .filter(|problem| seen.insert((problem.name.clone(), problem.cause)))
         .collect()
 }
@@ -65,7 +73,7 @@ fn reason(view: ClusterView<'_>, backups: &Backups, subject: &BackupSubject) -> 
         });
     }
     let since = record.succeeded_at.filter(|_| *subject <= BackupSubject::Cluster)?;
-    if backups.round_after(since)?.plus_seconds(OVERDUE_SECONDS) <= view.now {
+    if backups.round_after(since.max(record.attempted_at))?.plus_seconds(OVERDUE_SECONDS) <= view.now {
         return Some(ProblemReason::BackupOverdue(since));
     }
     let (at, bytes_before) = record.shrunk?;

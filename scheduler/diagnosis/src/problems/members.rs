@@ -21,7 +21,17 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
                 ProblemReason::NoMajority(majority)
             }
             _ if state.tasks_of(id).all(|task| is_silent(task) || state.is_primary(task) == Some(false)) => {
-                ProblemReason::NoPrimary(probe_text(task.app.primary_check.as_ref()?))
+                let check = task.app.primary_check.as_ref()?;
+                let reason = ProblemReason::NoPrimary(probe_text(check));
+                match task.primary_failure() {
+                    // The output of a command may hold a password. The task's own row has it.
+                    Some(failure) if check.command.is_none() => ProblemReason::PrimaryCheckFails {
+                        reason: reason.into(),
+                        task: task.member_name().unwrap_or_else(|| state::short_task(&task.id)),
+                        failure: failure.to_owned(),
+                    },
+                    _ => reason,
+                }
             }
             _ => return None,
         };

@@ -4,7 +4,7 @@ use state::{MirrorRefusal, Presence, Volume, VolumeClaim, VolumeRefusal, VolumeT
 
 use super::{ClusterView, EXPECTED_MILLIS, Problem, ProblemCause, ProblemKind, Severity};
 use crate::measured::volume_copies::VolumeFinding;
-use crate::reasons::{MirrorProblem, ProblemReason, Recovery};
+use crate::reasons::{ExpectedBack, MirrorProblem, ProblemReason, Recovery};
 
 /// How long a failover is reported.
 const FAILOVER_SHOWN_MILLIS: u64 = 24 * 3_600_000;
@@ -105,7 +105,8 @@ fn without_source(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProbl
     let snapshot = set.snapshot().ok()?;
     let host = view.state.host_of(&snapshot.copy.agent);
     let Some(obstacle) = obstacle(view, set) else {
-        return Some(MirrorProblem::AwaitsLease { host });
+        let silent_seconds = view.agents.silent_seconds(&set.first().agent).unwrap_or(u64::MAX);
+        return Some(MirrorProblem::AwaitsLease { host, back: ExpectedBack::of(set, silent_seconds) });
     };
     let volume = short_task(&set.first().task);
     let obstacle = set.failover().map(|_| obstacle);

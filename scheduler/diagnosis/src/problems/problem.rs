@@ -2,7 +2,10 @@
 
 use base::time::Timestamp;
 
-use crate::reasons::ProblemReason;
+use base::ids::JobId;
+use state::State;
+
+use crate::reasons::{ProblemReason, with_override};
 
 /// How bad a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -282,6 +285,15 @@ impl Problem {
             host: None,
             agent: String::new(),
         }
+    }
+
+    /// Returns the reason for people. Its commands work also if the project is protected.
+    pub fn text(&self, state: &State) -> String {
+        let path = match (self.kind, JobId::parse(&self.name)) {
+            (ProblemKind::Job | ProblemKind::Volume | ProblemKind::Backup, Ok(job)) => job.path(),
+            _ => self.name.clone(),
+        };
+        with_override(state, &path, self.reason.to_string())
     }
 
     /// Returns the app that the problem is about.

@@ -177,6 +177,11 @@ pub enum Advice {
         "the other members have its data. Start the machine again, or have the member rebuilt: `clusterctl machines replace {0} ssh://HOST`"
     )]
     RebuildMember(String),
+    #[error(
+        "start the machine again, since the other members are no majority. If it is gone, `clusterctl machines replace {0} \
+         ssh://HOST` says what it costs to go on from them"
+    )]
+    RebuildFromMinority(String),
     #[error("check {part} on {host}: the data of the task is on this machine")]
     LookAtMachine { part: &'static str, host: String },
     #[error(

@@ -51,3 +51,9 @@ impl NamedAgent {
         Self::new(&agent.id, agent.name_in_commands(&Agent::shared_hosts(same_host)))
     }
 }
+
+/// Returns the command that replaces the machine of an agent, if that was installed over SSH.
+pub(crate) fn replace_command(state: &State, agent: &Agent) -> Option<String> {
+    state.machines.records.get(&agent.info.ip)?.ssh.as_ref()?;
+    Some(format!("clusterctl machines replace {} ssh://HOST", NamedAgent::of(state, agent).name))
+}

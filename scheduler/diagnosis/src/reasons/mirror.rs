@@ -17,10 +17,8 @@ pub enum MirrorProblem {
     Old(Timestamp),
     #[error("it would not fail over automatically. {0}")]
     NotAutomatic(VolumeRefusal),
-    #[error(
-        "its machine is not responding. It fails over to {host} once the leases of its tasks are over, or up to three minutes after the masters have started"
-    )]
-    AwaitsLease { host: String },
+    #[error("its machine is not responding. It fails over to {host} by itself, and is {back}")]
+    AwaitsLease { host: String, back: ExpectedBack },
     #[error(
         "its machine is not responding. `clusterctl volumes failover {volume}` switches to the mirror on {host}, without the writes \
          since {taken_at}{}", after(". It does not fail over automatically: ", .obstacle)
@@ -41,12 +39,41 @@ pub enum MirrorProblem {
     SingleMaster,
     #[error("its data is missing on its machine. If you cannot mount its disk again, {0}")]
     Missing(Recovery),
-    #[error("it failed over at {at}. Writes between {from} and then may exist only on its former machine")]
+    #[error(
+        "it failed over at {at}. Writes between {from} and then may exist only on its former machine. To get at them, start that \
+         again: `clusterctl volumes` then lists its copy"
+    )]
     FailedOver { from: Timestamp, at: Timestamp },
     #[error("{host}, which has its mirror, cannot pull an image that a failover needs: {failure}")]
     NoImage { host: String, failure: String },
     #[error("{}", strain_text(*.0))]
     Strained(SnapshotStrain),
+}
+
+/// When the tasks of a volume that fails over automatically are expected to start at its mirror.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExpectedBack {
+    #[error("back in about {0} s")]
+    InSeconds(u64),
+    /// After a power cut, the leader gives the machine time to boot.
+    #[error("back in a moment, or three minutes after the masters have started")]
+    Soon,
+}
+
+impl ExpectedBack {
+    /// What the leader adds to a lease, and what the switch and the start of a task take.
+    const MARGIN_SECONDS: u64 = 5;
+
+    pub(crate) fn of(set: &Volume<'_>, silent_seconds: u64) -> Self {
+        let stop_millis =
+            set.tasks().filter_map(|task| task.app.stop_after_millis()).max().unwrap_or_default();
+        let grace_seconds =
+            set.tasks().map(|task| task.app.kill_grace_millis() / 1000).max().unwrap_or_default();
+        match (stop_millis / 1000 + grace_seconds + Self::MARGIN_SECONDS).saturating_sub(silent_seconds) {
+            0 => Self::Soon,
+            seconds => Self::InSeconds(seconds.next_multiple_of(5)),
+        }
+    }
 }
 
 fn strain_text(strain: SnapshotStrain) -> String {

@@ -7,14 +7,17 @@ mod advice;
 mod command;
 mod mirror;
 mod problem;
+mod protection;
 mod wait;
 
 use std::fmt::Display;
 
 pub use advice::{Advice, CancelAdvice};
+pub(crate) use command::replace_command;
 pub use command::{NamedAgent, SuggestedCommand};
-pub use mirror::{MirrorProblem, Recovery};
+pub use mirror::{ExpectedBack, MirrorProblem, Recovery};
 pub use problem::{AbsentAgents, ClockGap, ProblemReason, SkipReason};
+pub use protection::with_override;
 pub use wait::{
     AgentMisfit, AgentProblem, FailureReason, OutdatedReason, PortHint, RunWait, StayReason, WaitReason,
 };

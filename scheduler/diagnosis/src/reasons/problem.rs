@@ -49,8 +49,8 @@ pub enum ProblemReason {
     #[error("the last delivery has failed: {failure}; `clusterctl alerts test {name}` tries it now")]
     ChannelFails { name: String, failure: String },
     #[error(
-        "the cluster's time is {0} ahead of the masters' clocks, so schedules run at the wrong time and certificates may not be \
-         valid yet; to do: if the clocks are right, `clusterctl masters repair-time` sets it back"
+        "the cluster's time is {0} ahead of the masters' clocks, so schedules run at the wrong time, backups are dated in the \
+         future and certificates may not be valid yet; to do: if the clocks are right, `clusterctl masters repair-time` sets it back"
     )]
     TimeAhead(ClockGap),
     #[error(
@@ -101,6 +101,8 @@ pub enum ProblemReason {
         "it was revoked, with data of persistent volumes: copy what you need from its disk. Then `{0}` forgets it and the data"
     )]
     RevokedWithData(SuggestedCommand),
+    #[error("{reason}. If it is gone for good, `{command}` puts a new one in its place")]
+    Replaceable { reason: Box<Self>, command: String },
     #[error("{reason}. Before it stopped responding it reported: {report}")]
     AfterShortage { reason: Box<Self>, report: String },
     #[error("{report}{}", after("; to do: ", .advice))]
@@ -197,6 +199,8 @@ pub enum ProblemReason {
     RunOverdue,
     #[error("it has no primary: no task on a machine that responds passes its primary check, which {0}")]
     NoPrimary(String),
+    #[error("{reason}. On {task} it fails: {failure}")]
+    PrimaryCheckFails { reason: Box<Self>, task: String, failure: String },
     #[error("only {0} serve, which is no majority")]
     NoMajority(state::Majority),
     #[error("{percent}% of its requests get an error")]
@@ -275,6 +279,11 @@ pub enum ProblemReason {
          the earlier one", .bytes[0] / 1024, .bytes[1] / 1024, if *.is_dump { " --dump --file dump" } else { "" }
     )]
     BackupShrunk { name: String, is_dump: bool, before: Timestamp, bytes: [u64; 2] },
+    #[error(
+        "a clock was ahead, and has dated backups up to {0} in the future. Restores take them for the older ones that they are, and \
+         retention leaves them out. `clusterctl backups list` marks them"
+    )]
+    BackupsMisdated(ClockGap),
     #[error("its tasks wait until its data is restored: {}", .0.as_deref().unwrap_or("that is in progress"))]
     AwaitsBackup(Option<String>),
     #[error(
@@ -332,6 +341,7 @@ impl ProblemReason {
             | Self::RunUnplaced { wait: RunWait::DataLost { wipe: command, .. }, .. }
             | Self::RunStuck { wait: RunWait::UntilStopped { off: command, .. }, .. } => vec![command],
             Self::AfterShortage { reason, .. }
+            | Self::Replaceable { reason, .. }
             | Self::TaskStays { reason, .. }
             | Self::Serving { reason, .. } => reason.commands(),
             Self::Machine { advice: Some(advice), .. } => advice.commands(),

@@ -192,10 +192,12 @@ fn for_image(state: &State, failed: &TaskFailure) -> Option<Advice> {
         return Some(Advice::OtherArchitecture { host: failed.host.clone() });
     }
     let failure = failed.failed_pull()?;
-    Some(match registry_of_failed(state, failed).filter(|_| failure.may_need_login()) {
-        Some(registry) => Advice::LogIn { failure, registry },
-        None => Advice::MendPull { failure, host: failed.host.clone() },
-    })
+    if failure.may_need_login()
+        && let Some(registry) = registry_of_failed(state, failed)
+    {
+        return Some(Advice::LogIn { failure, registry });
+    }
+    Some(Advice::MendPull { failure, host: failed.host.clone() })
 }
 
 fn registry_of_failed(state: &State, failed: &TaskFailure) -> Option<String> {
@@ -250,6 +252,9 @@ pub(super) fn for_lost_data(state: &State, agent: &AgentId, task: &TaskId) -> Ad
     let claims = state.claimed_by(std::slice::from_ref(task));
     if claims.iter().any(|claim| state.can_be_rebuilt(claim, |_| false) && !state.awaits_backup(claim)) {
         return Advice::RebuildMember(state.host_of(agent));
+    }
+    if claims.iter().any(|claim| !state.surviving_members(claim).is_empty() && !state.awaits_backup(claim)) {
+        return Advice::RebuildFromMinority(state.host_of(agent));
     }
     let shared = state.tasks.get(task).and_then(|task| state.shared_claims(&task.app).next());
     let claim = shared.or_else(|| {

@@ -55,8 +55,11 @@ pub fn restored_state(mut state: State) -> State {
 pub fn recovered_state(mut state: State, name: &str) -> State {
     skip_run_numbers(&mut state);
     state.next_agent = state.next_agent.saturating_add(AGENTS_SKIPPED);
-    state.doubt_volumes();
+    state.doubt_last_entries();
     state.pause_expiries();
+    let others = state.masters.values().filter(|master| master.info.name != name);
+    let lost = Vec::from_iter(others.map(|master| master.info.rpc.ip()));
+    state.note_lost_masters(lost);
     let named = state.masters.iter().filter(|(_, master)| master.info.name == name);
     state.masters = named.map(|(id, master)| (*id, master.clone())).collect();
     let masters = &state.masters;

@@ -93,7 +93,10 @@ impl Envelope<'_> {
             NewsKind::BackedUp => format!("{subject} was backed up"),
             NewsKind::FailedOver => {
                 let loss = lost_period.map(|[from, to]| {
-                    format!(". Writes between {from} and {to} may exist only on its former machine")
+                    format!(
+                        ". Writes between {from} and {to} may exist only on its former machine. Next: start that again, and \
+                         `clusterctl volumes` lists its copy. If it is gone for good, `clusterctl status` shows how to replace it"
+                    )
                 });
                 format!("{subject} has failed over to its mirror{}", loss.unwrap_or_default())
             }

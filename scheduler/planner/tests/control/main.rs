@@ -63,6 +63,8 @@ pub(crate) struct TestCluster {
     pub(crate) failure_message: String,
     /// Commands of tasks that fail as soon as they run, whatever other tasks of their app do.
     pub(crate) failing_commands: BTreeSet<String>,
+    /// Commands of tasks that run, and fail their health checks.
+    pub(crate) unhealthy_commands: BTreeSet<String>,
     /// Apps whose tasks never get past staging.
     pub(crate) hanging: BTreeSet<AppId>,
     /// Apps whose tasks run but fail their health checks.
@@ -93,6 +95,7 @@ impl TestCluster {
             failing: BTreeSet::new(),
             failure_message: String::new(),
             failing_commands: BTreeSet::new(),
+            unhealthy_commands: BTreeSet::new(),
             hanging: BTreeSet::new(),
             unhealthy: BTreeSet::new(),
             unready: BTreeSet::new(),
@@ -247,7 +250,8 @@ impl TestCluster {
     /// Returns the report of the agent on a task, if there is anything new.
     fn report(&mut self, task: &Task) -> Option<TaskReport> {
         let app = &task.app.id;
-        let sick = self.unhealthy.contains(app);
+        let has_sick_command = task.app.cmd.as_ref().is_some_and(|it| self.unhealthy_commands.contains(it));
+        let sick = self.unhealthy.contains(app) || has_sick_command;
         let next = match task.condition {
             Condition::Provisioned if task.waits_to_start => return None,
             Condition::Provisioned => TaskState::Staging,

@@ -1,6 +1,7 @@
 //! Updates, drains, evictions and lost machines of an app with `members`.
 
-use diagnosis::changes::machine_removal::{RemovalTerms, next_step};
+use diagnosis::changes::abandoned_volumes::Abandonment;
+use diagnosis::changes::machine_removal::{RemovalTerms, next_step, plan};
 use diagnosis::forecast::fates_after_loss;
 use gantry_planner::placement::AgentIndex;
 use serde_json::json;
@@ -100,4 +101,54 @@ fn a_lost_member_is_rebuilt_only_from_a_majority_and_only_on_a_machine_of_its_ow
     let rebuilt =
         cluster.state.tasks.values().find(|task| cluster.state.host_of(&task.agent) == "d").unwrap();
     assert_eq!((&rebuilt.identity, cluster.state.deployments.len()), (&tasks[0].identity, 0));
+}
+
+#[test]
+fn a_minority_of_members_goes_on_only_if_a_person_has_heard_the_cost() {
+    let (mut cluster, tasks) = start(0);
+    let options = ControlSettings::default().plan_options(&NO_CONDITIONS, cluster.now);
+    tasks[..2].iter().for_each(|task| cluster.lose(&task.agent));
+    let remove = |start_empty: &[String]| {
+        let (terms, state) = (RemovalTerms { is_off: true, ..RemovalTerms::default() }, &cluster.state);
+        let abandonment = Abandonment { command: "remove", start_empty, ..Abandonment::default() };
+        plan(
+            state,
+            &ObservedConditions::default(),
+            &state.agents[&tasks[0].agent],
+            terms,
+            abandonment,
+            options,
+        )
+    };
+
+    assert!(remove(&[]).unwrap_err().contains("`remove --start-empty /db`"));
+    assert!(remove(&["/bd".to_owned()]).unwrap_err().contains("/bd has no volume on"));
+    let survivor = tasks[2].member_name().unwrap();
+    let given_up = remove(&["db".to_owned()]).unwrap().given_up;
+    assert!(given_up[0].contains(&format!("starts empty beside {survivor}")), "{given_up:?}");
+}
+
+#[test]
+fn a_stuck_update_reaches_no_further_member_when_all_fail_for_a_while() {
+    let checked = |cmd: &str| {
+        members(json!({"cmd": cmd, "healthChecks": [{"protocol": "TCP", "maxConsecutiveFailures": 0}]}))
+    };
+    let mut cluster = TestCluster::new(0, 1);
+    ["a", "b", "c"].iter().for_each(|host| add_agent(&mut cluster, host));
+    cluster.deploy(vec![checked("good")]);
+    cluster.run(20_000);
+
+    // Its first member runs, and never becomes healthy.
+    cluster.unhealthy_commands.insert("broken".to_owned());
+    cluster.deploy(vec![checked("broken")]);
+    cluster.run(30_000);
+    let good = |cluster: &TestCluster| {
+        cluster.state.tasks.values().filter(|task| task.app.cmd.as_deref() == Some("good")).count()
+    };
+    assert_eq!(good(&cluster), 2);
+
+    cluster.unhealthy.insert(id("/db"));
+    cluster.run(30_000);
+    assert_eq!(cluster.state.majority_of(&id("/db"), |_| false).unwrap().serving, 0);
+    assert_eq!(good(&cluster), 2);
 }

@@ -204,6 +204,7 @@ mod tests {
         ("/v2/groups/shop/web", View, Deploy, VISIBLE, APP),
         ("/v1/machines", View, Operate, VISIBLE, CLUSTER),
         ("/v1/machines/a", Admin, Admin, CLUSTER, CLUSTER),
+        ("/v1/machines/a/removal", Admin, Admin, CLUSTER, CLUSTER),
         ("/v1/forecast", View, View, CLUSTER, CLUSTER),
         ("/v2/agents", View, Operate, VISIBLE, CLUSTER),
         ("/v2/agents/a", View, Operate, VISIBLE, CLUSTER),

@@ -4,6 +4,7 @@
 use api::{AgentDetails, OneAgent, RebalanceStep};
 use axum::http::StatusCode;
 use base::ids::{AgentId, TaskId};
+use diagnosis::changes::abandoned_volumes::Abandonment;
 use diagnosis::changes::removal_warnings::{self, AgentWithdrawal};
 use diagnosis::forecast::shortages_without;
 use planner::placement::AgentIndex;
@@ -12,7 +13,9 @@ use state::{
     Agent, Command, MachineCommand, MachineRecord, MachineWork, Presence, RefusalReason, SchedulingChange,
     State, Task,
 };
+use std::time::Duration;
 use system::clock::now;
+use tokio::time::{Instant, sleep};
 use views::json::agent::{agent_details, agent_tasks};
 use views::json::measured_agents::MeasuredAgents;
 
@@ -22,6 +25,10 @@ use crate::requests::paging::{self, RequestedPage};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::{json_stream, response};
+
+/// A machine that was switched off counts as answering for up to 5 s.
+const SILENCE_PATIENCE: Duration = Duration::from_secs(7);
+const SILENCE_PAUSE: Duration = Duration::from_millis(100);
 
 /// `GET /v2/agents`. `embed=tasks` adds the tasks of each agent with their measured resource use.
 pub(crate) fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
@@ -151,17 +158,23 @@ pub(super) fn drain_timeout(request: &ApiRequest) -> ApiResult<Option<u64>> {
 
 /// `DELETE /v2/agents/{id}`: 409 while the agent has a session and answers. A silent agent is forgotten at once, and not only
 /// when it is declared lost. Its tasks, which nothing else ends, go with it and are replaced. 409 also if apps or jobs have data
-/// there, unless `wipe` is set: they begin again with empty volumes.
+/// there, unless `wipe` is set: they begin again with empty volumes. Those with another copy or a backup have to be named in
+/// `startEmpty`.
 pub(crate) async fn forget(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let id = AgentId::new(id);
     if !is_silent_or_lost(api, &id)? {
         return Err(RefusalReason::AgentBusy(id).into());
     }
-    super::backups::check_not_restoring(&api.cluster.state(), &id)?;
-    let owners = api.cluster.state().owners_of_data_on(&id);
-    if let Some(owners) = removal_warnings::listed(&owners).filter(|_| !request.query.flag("wipe", false)) {
+    let state = api.cluster.state();
+    super::backups::check_not_restoring(&state, &id)?;
+
+    let (wipes, start_empty) = (request.query.flag("wipe", false), named_to_start_empty(request));
+    if !wipes
+        && start_empty.is_empty()
+        && let Some(owners) = removal_warnings::listed(&state.owners_of_data_on(&id))
+    {
         let mut refusal = data_refusal(&id, &owners);
-        if let Some(volume) = api.cluster.state().mirrored_on(&id).first() {
+        if let Some(volume) = state.mirrored_on(&id).first() {
             refusal += &format!(
                 ". To go on with a mirror: `clusterctl volumes failover {}`",
                 state::short_task(volume)
@@ -169,26 +182,73 @@ pub(crate) async fn forget(api: &ApiContext, request: &ApiRequest, id: &str) -> 
         }
         return Err(ApiError::conflict(refusal));
     }
-    let warnings = removal_warnings::of_agent(&api.cluster.state(), &id, AgentWithdrawal::Removal);
-    expunge_tasks(api, &id, |_| true).await?;
-    changes::execute(api, Command::ForgetAgent { id }).await?;
+
+    let named = String::from_iter(start_empty.iter().map(|name| format!(" --start-empty {name}")));
+    let abandonment = Abandonment {
+        command: &format!("clusterctl agents remove {id}{named}"),
+        wipes,
+        start_empty: &start_empty,
+        set_aside: &api.cluster.measured().set_aside,
+    };
+    abandonment.check_names(&state, &id).map_err(ApiError::conflict)?;
+    let conditions = api.cluster.observed_conditions();
+    let is_silent = |task: &Task| conditions.silent_seconds(&task.agent).is_some();
+    let mut warnings =
+        abandonment.judge(&state, &state.volumes_on(&id), is_silent).map_err(ApiError::conflict)?;
+
+    warnings.extend(removal_warnings::of_agent(&state, &id, AgentWithdrawal::Removal));
+    forget_with(api, &id, &start_empty).await?;
     Ok(response::with_warnings(response::plain(StatusCode::NO_CONTENT, ""), &warnings))
+}
+
+/// Returns the volumes that a request names as `startEmpty`.
+pub(super) fn named_to_start_empty(request: &ApiRequest) -> Vec<String> {
+    request.query.get_all("startEmpty").map(str::to_owned).collect()
+}
+
+/// Forgets an agent with its tasks. The volumes in `start_empty` are given up even if they have a mirror or a backup.
+pub(super) async fn forget_with(api: &ApiContext, id: &AgentId, start_empty: &[String]) -> ApiResult<()> {
+    expunge_tasks(api, id, |_| true).await?;
+
+    let (state, named) = (api.cluster.state(), Abandonment { start_empty, ..Abandonment::default() });
+    let claims = state.volumes.values().filter(|claim| claim.agent == *id && named.names(claim));
+    let start_empty = Vec::from_iter(claims.map(|claim| claim.key()));
+    let command = if start_empty.is_empty() || !state.feature_level().since_0_7() {
+        Command::ForgetAgent { id: id.clone() }
+    } else {
+        Command::Machine(MachineCommand::Forget { agent: id.clone(), start_empty })
+    };
+    changes::execute(api, command).await
 }
 
 /// `POST /v2/agents/{id}/off`: a person says that the machine of the agent is off, so nothing runs there any more. Tasks are
 /// replaced at once, also those that their agent may not have ended yet if it was only cut off. The agent keeps its id and
-/// its volumes, and apps with persistent volumes wait for it. 409 while the agent answers.
+/// its volumes, and apps with persistent volumes wait for it. 409 if the agent goes on answering.
 pub(crate) async fn give_up_tasks(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let agent = AgentId::new(id);
-    if !is_silent_or_lost(api, &agent)? {
-        return Err(ApiError::conflict(format!(
-            "Agent '{agent}' answers, so its machine is not off. If it was switched off just now, try again as soon as \
-             `clusterctl agents` shows it as silent, within 5 s"
-        )));
+    if !await_silence(api, &agent).await? {
+        return Err(ApiError::conflict(format!("Agent '{agent}' answers, so its machine is not off")));
     }
     let warnings = removal_warnings::of_agent(&api.cluster.state(), &agent, AgentWithdrawal::Stop);
     expunge_tasks(api, &agent, Task::can_move).await?;
+    if api.cluster.state().feature_level().since_0_7() {
+        changes::execute(api, Command::Machine(MachineCommand::MarkOff(agent))).await?;
+    }
     Ok(response::with_warnings(get(api, request, id)?, &warnings))
+}
+
+/// Waits until the leader misses an agent that a person says is off. Returns `false` if it goes on answering.
+pub(super) async fn await_silence(api: &ApiContext, id: &AgentId) -> ApiResult<bool> {
+    let began = Instant::now();
+    while !is_silent_or_lost(api, id)? {
+        // A new leader gives agents some time to connect.
+        let is_awaited = api.cluster.observed_conditions().is_awaited(id);
+        if began.elapsed() >= if is_awaited { 3 * SILENCE_PATIENCE } else { SILENCE_PATIENCE } {
+            return Ok(false);
+        }
+        sleep(SILENCE_PAUSE).await;
+    }
+    Ok(true)
 }
 
 /// Whether an agent is silent, or was declared lost.

@@ -281,8 +281,8 @@ async fn choose(
             fitting.clone().any(|it| is_below(it, group) && it.subject.name() != format!("/{group}"));
         if is_project && foreign.is_none() && state.apps_below(&format!("/{group}")).next().is_none() {
             return ApiError::not_found(format!(
-                "/{group} is not deployed, so it is not known which volumes {name} has: deploy it, as with `clusterctl compose up`, and \
-                 repeat this command. `clusterctl backups list /{group}` shows its backups"
+                "/{group} is not deployed, so it is not known which volumes {name} has. `clusterctl backups list /{group}` \
+                 shows its backups, and `clusterctl backups restore /{group}` brings back all its shared volumes"
             ));
         }
         let other = foreign.map(|other| {

@@ -248,8 +248,8 @@ fn warnings_of_data(state: &State, command: &Command) -> Vec<String> {
     let Some(deploy) = state.resolved_deploy(command) else { return Vec::new() };
     let is_rollback = matches!(command.change(), Command::Group(GroupCommand::Deploy(change))
         if matches!(change.request, GroupRequest::ReturnApps | GroupRequest::RollBack { .. }));
-    let of_data =
-        (!state.volumes.is_empty()).then(|| data_warnings::of_change(state, &deploy.put, is_rollback));
+    let has_data = !state.volumes.is_empty() || state.backups.is_some();
+    let of_data = has_data.then(|| data_warnings::of_change(state, &deploy.put, is_rollback));
     let opened = state.opened_routes(deploy.put.iter().map(|put| &*put.app.0), &deploy.remove).into_iter();
     let opened = opened.map(|(_, address)| format!("{address} loses its password, and is open to all"));
     of_data.into_iter().flatten().chain(opened).take(WARNINGS_MAX).collect()

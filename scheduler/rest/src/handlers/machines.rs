@@ -5,8 +5,10 @@ use std::time::Duration;
 use api::{ForecastList, MachineChange, MachineInfo, MachineList, MachineRemoval};
 use base::ids::MasterId;
 use bytes::Bytes;
-use diagnosis::changes::machine_removal::{RemovalStep, RemovalTerms, next_step};
-use state::{Agent, Command, MachineRecord, MachineWork, SchedulingChange, Task};
+use diagnosis::changes::abandoned_volumes::Abandonment;
+use diagnosis::changes::machine_removal::{self, RemovalPlan, RemovalStep, RemovalTerms};
+use diagnosis::reasons::with_override;
+use state::{Agent, Command, MachineRecord, MachineWork, SchedulingChange, State, Task};
 use tokio::time::{Instant, sleep};
 use views::json::machines::{agent_of, forecasts, machine_list};
 
@@ -71,8 +73,11 @@ pub(crate) async fn change(api: &ApiContext, request: &ApiRequest, name: &str, b
     if replaces.as_ref().is_some_and(|name| name.len() > TEXT_BYTES_MAX) {
         return Err(ApiError::unprocessable(format!("`replaces` has more than {TEXT_BYTES_MAX} bytes")));
     }
-    let record =
-        MachineRecord { ssh: ssh.as_deref().map(checked_ssh).transpose()?, replaces, unfinished: None };
+    let record = MachineRecord {
+        ssh: ssh.as_deref().map(checked_ssh).transpose()?,
+        replaces,
+        ..MachineRecord::default()
+    };
     let machine = find(&all(api).await?, name)?;
     require_0_6(api)?;
     let ip = machine.ip.parse().map_err(|_| ApiError::conflict("The machine has no address yet"))?;
@@ -103,28 +108,8 @@ pub(crate) async fn forecast(api: &ApiContext, request: &ApiRequest) -> ApiResul
 
 /// `DELETE /v1/machines/{machine}`: takes the steps that are possible within a few seconds.
 pub(crate) async fn remove(api: &ApiContext, request: &ApiRequest, name: &str) -> ApiResult {
-    let flag = |name| request.query.flag(name, false);
-    let removal = Removal {
-        api,
-        terms: RemovalTerms {
-            is_off: flag("machineIsOff"),
-            wipes: flag("wipe"),
-            is_forced: flag("force"),
-            deadline_millis: agents::drain_timeout(request)?.unwrap_or(DEADLINE_MILLIS),
-        },
-        successor: request.query.get("by").map(checked_ssh).transpose()?,
-        keeps: flag("keep"),
-    };
-    let (began, machines) = (Instant::now(), all(api).await?);
-    let id = find(&machines, name)?.id;
-    require_0_6(api)?;
-    let others = Vec::from_iter(machines.machines.iter().filter(|other| other.id != id));
-    if !removal.keeps
-        && !others.iter().any(|other| other.master.as_ref().is_some_and(|it| it.role == "voter"))
-    {
-        let advice = format!("clusterctl machines replace {name} ssh://HOST");
-        return Err(ApiError::conflict(format!("It has the only master: use `{advice}`")));
-    }
+    let (removal, id) = Removal::of(api, request, name).await?;
+    let began = Instant::now();
     loop {
         let progress = removal.step(&find(&all(api).await?, &id)?).await?;
         if progress.is_over || progress.needs_stop || began.elapsed() > REMOVAL_TIME {
@@ -134,40 +119,112 @@ pub(crate) async fn remove(api: &ApiContext, request: &ApiRequest, name: &str) -
     }
 }
 
+/// `GET /v1/machines/{machine}/removal`: refuses what a removal would, and says what it would give up.
+pub(crate) async fn preview_removal(api: &ApiContext, request: &ApiRequest, name: &str) -> ApiResult {
+    let (removal, id) = Removal::of(api, request, name).await?;
+    let (state, machine) = (api.cluster.state(), find(&all(api).await?, &id)?);
+    let plan = agent_of(&state, &machine).map(|agent| removal.plan(&state, &machine, agent)).transpose()?;
+    let given_up = plan.map(|plan| plan.given_up).unwrap_or_default();
+    Ok(response::ok(&MachineRemoval { given_up, ..MachineRemoval::default() }))
+}
+
 struct Removal<'a> {
     api: &'a ApiContext,
     terms: RemovalTerms,
+    /// The volumes that the person has named.
+    start_empty: Vec<String>,
     successor: Option<String>,
     /// Whether to stop once its work is on other machines.
     keeps: bool,
 }
 
-impl Removal<'_> {
+impl<'a> Removal<'a> {
+    /// Reads a request, and returns it with the id of its machine.
+    async fn of(api: &'a ApiContext, request: &ApiRequest, name: &str) -> ApiResult<(Self, String)> {
+        let flag = |name| request.query.flag(name, false);
+        let removal = Self {
+            api,
+            terms: RemovalTerms {
+                is_off: flag("machineIsOff"),
+                wipes: flag("wipe"),
+                is_forced: flag("force"),
+                deadline_millis: agents::drain_timeout(request)?.unwrap_or(DEADLINE_MILLIS),
+            },
+            start_empty: agents::named_to_start_empty(request),
+            successor: request.query.get("by").map(checked_ssh).transpose()?,
+            keeps: flag("keep"),
+        };
+
+        let machines = all(api).await?;
+        let id = find(&machines, name)?.id;
+        require_0_6(api)?;
+        let mut others = machines.machines.iter().filter(|other| other.id != id);
+        if !removal.keeps && !others.any(|other| other.master.as_ref().is_some_and(|it| it.role == "voter")) {
+            let advice = format!("clusterctl machines replace {name} ssh://HOST");
+            return Err(ApiError::conflict(format!("It has the only master: use `{advice}`")));
+        }
+        Ok((removal, id))
+    }
+
+    /// Returns the command that asks for this removal.
+    fn command(&self, state: &State, agent: &Agent) -> String {
+        let name = agent.name_in_commands(&Agent::shared_hosts(state.agents.values())).to_owned();
+        let mut command = match &self.successor {
+            Some(ssh) if ssh.contains('[') => format!("clusterctl machines replace {name} '{ssh}'"),
+            Some(ssh) => format!("clusterctl machines replace {name} {ssh}"),
+            None => format!("clusterctl machines remove {name}"),
+        };
+        for (is_given, option) in
+            [(self.terms.is_off, " --machine-is-off"), (self.terms.is_forced, " --force")]
+        {
+            if is_given {
+                command += option;
+            }
+        }
+        command.extend(self.start_empty.iter().map(|name| format!(" --start-empty {name}")));
+        command
+    }
+
+    fn plan(&self, state: &State, machine: &MachineInfo, agent: &Agent) -> ApiResult<RemovalPlan> {
+        let (api, conditions) = (self.api, self.api.cluster.observed_conditions());
+        super::backups::check_not_restoring(state, &agent.id)?;
+
+        let set_aside = api.cluster.measured().set_aside;
+        if let Some(copy) = set_aside.iter().find(|copy| copy.agent == agent.id && copy.expires_at.is_none())
+            && machine.state != "down"
+            && !self.terms.wipes
+        {
+            let (id, owner) = (copy.id(), copy.owner_name());
+            let refusal = format!(
+                "{} has {id} of {owner}, which may have writes that exist nowhere else. Fetch it with \
+                 `clusterctl volumes backup {id} {id}.tar`, delete it with `clusterctl volumes remove {id}`, and \
+                 repeat the command",
+                machine.name
+            );
+            return Err(ApiError::conflict(with_override(state, owner, refusal)));
+        }
+
+        let abandonment = Abandonment {
+            command: &self.command(state, agent),
+            wipes: self.terms.wipes,
+            start_empty: &self.start_empty,
+            set_aside: &set_aside,
+        };
+        let options = changes::plan_options(api, conditions.of_agents());
+        machine_removal::plan(state, &conditions, agent, self.terms, abandonment, options)
+            .map_err(ApiError::conflict)
+    }
+
     async fn step(&self, machine: &MachineInfo) -> ApiResult<MachineRemoval> {
-        let (api, state, conditions) =
-            (self.api, self.api.cluster.state(), self.api.cluster.observed_conditions());
+        let (api, state) = (self.api, self.api.cluster.state());
         let waiting = |waits_for| MachineRemoval { waits_for, ..MachineRemoval::default() };
-        let over = MachineRemoval { is_over: true, ..MachineRemoval::default() };
+        let mut over = MachineRemoval { is_over: true, ..MachineRemoval::default() };
         let agent = agent_of(&state, machine);
         let mut awaited = None;
         if let Some(agent) = agent {
-            super::backups::check_not_restoring(&state, &agent.id)?;
-            let set_aside = api.cluster.measured().set_aside;
-            if let Some(copy) =
-                set_aside.iter().find(|copy| copy.agent == agent.id && copy.expires_at.is_none())
-                && machine.state != "down"
-                && !self.terms.wipes
-            {
-                let (id, owner) = (copy.id(), copy.owner_name());
-                return Err(ApiError::conflict(format!(
-                    "{} has {id} of {owner}, which may have writes that exist nowhere else. Fetch it with \
-                     `clusterctl volumes backup {id} {id}.tar`, delete it with `clusterctl volumes remove {id}`, and \
-                     repeat the command",
-                    machine.name
-                )));
-            }
-            let options = changes::plan_options(api, conditions.of_agents());
-            match next_step(&state, &conditions, agent, self.terms, options).map_err(ApiError::conflict)? {
+            let plan = self.plan(&state, machine, agent)?;
+            over.given_up = plan.given_up;
+            match plan.step {
                 RemovalStep::Leave(left) => awaited = left,
                 RemovalStep::Wait(reason) => return Ok(waiting(Some(reason))),
                 step => return self.take(agent, step).await.map(|()| waiting(None)),
@@ -186,10 +243,7 @@ impl Removal<'_> {
                 needs_stop: true,
                 ..waiting(Some(format!("the agent on {} still runs", machine.name)))
             }),
-            Some(agent) => {
-                agents::expunge_tasks(api, &agent.id, |_| true).await?;
-                changes::execute(api, Command::ForgetAgent { id: agent.id.clone() }).await.map(|_| over)
-            }
+            Some(agent) => agents::forget_with(api, &agent.id, &self.start_empty).await.map(|()| over),
             None => Ok(over),
         }
     }

@@ -94,7 +94,13 @@ pub(crate) async fn disable(api: &ApiContext, request: &ApiRequest, id: &str) ->
 
 /// `POST /v1/volumes/{taskId}/failover`.
 pub(crate) async fn fail_over(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
-    switch(api, id, request.query.flag("machineIsOff", false), request.query.flag("force", false)).await
+    let (is_machine_off, is_forced) =
+        (request.query.flag("machineIsOff", false), request.query.flag("force", false));
+    let agent = find(api, id)?.agent.clone();
+    if is_machine_off && !is_forced && !api.cluster.observed_conditions().is_disk_dead(&agent) {
+        super::agents::await_silence(api, &agent).await?;
+    }
+    switch(api, id, is_machine_off, is_forced).await
 }
 
 /// Begins a failover.

@@ -108,7 +108,7 @@ impl ApplyContext<'_> {
             Command::Expunge { tasks } => Ok(self.expunge(&tasks)),
             Command::RegisterAgent { id, info } => self.register_agent(id.as_ref(), &info),
             Command::MarkAgentLost { id } => self.mark_agent_lost(&id),
-            Command::ForgetAgent { id } => self.forget_agent(&id),
+            Command::ForgetAgent { id } => self.forget_agent(&id, &[]),
             Command::Report { agent, complete, reports } => self.report(&agent, complete, &reports),
             Command::AddMaster { info, ticket } => self.add_master(&info, ticket),
             Command::SetMaster { id, info } => Ok(self.set_master(id, &info)),

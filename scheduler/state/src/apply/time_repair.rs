@@ -32,6 +32,11 @@ impl ApplyContext<'_> {
         let moved: BTreeMap<_, _> =
             times.into_iter().rev().zip(slots).take_while(|(time, slot)| time > slot).cold_collect();
         set_back_credentials(state, to);
+        if state.feature_level().since_0_7()
+            && let Some(backups) = state.backups.as_mut().map(Arc::make_mut)
+        {
+            backups.set_time_back(state.now, to);
+        }
         TimeVisitor::new(&mut |time| *time = moved.get(time).copied().unwrap_or(*time)).state(state);
         state.now = to;
         state.forget_future_usage();
@@ -86,6 +91,12 @@ impl<'a> TimeVisitor<'a> {
         self.times([&mut state.root_version]);
         if let Some(backups) = state.backups.as_mut().map(Arc::make_mut) {
             self.times([&mut backups.scheduled_at]);
+            self.times(backups.late_round_at.iter_mut().chain(&mut backups.time_repaired_at));
+            self.times(backups.misdated.iter_mut().map(|(at, _)| at));
+            for (name, mut at) in backups.of_removed.clone() {
+                self.times([&mut at]);
+                backups.of_removed.insert(name, at);
+            }
             for (subject, mut record) in backups.records.clone() {
                 self.times(record.succeeded_at.iter_mut().chain([&mut record.attempted_at]));
                 self.times(record.shrunk.iter_mut().map(|(at, _)| at));

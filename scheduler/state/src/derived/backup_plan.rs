@@ -33,6 +33,13 @@ impl Backups {
         self.records.get(subject).cloned().unwrap_or_default()
     }
 
+    /// Returns the time of the last backup of any volume with this name, also of one that is gone.
+    pub fn last_backup_named(&self, name: &str) -> Option<Timestamp> {
+        let named =
+            self.records.iter().filter(|(subject, _)| subject.kind() == "volume" && subject.name() == name);
+        named.filter_map(|(_, record)| record.succeeded_at).chain(self.of_removed.get(name).copied()).max()
+    }
+
     /// Returns the time of the first scheduled round after `time`.
     pub fn round_after(&self, time: Timestamp) -> Option<Timestamp> {
         self.settings
@@ -191,7 +198,12 @@ impl State {
     ) -> Option<BackupSnapshot> {
         let mut set = self.connected_volumes(claim);
         let is_of = |claim: &VolumeClaim, snapshot: &BackupSnapshot| {
-            snapshot.subject == BackupSubject::Volume(claim.key()) && snapshot.at.millis() <= until_millis
+            let subject = BackupSubject::Volume(claim.key());
+            // One that was restored after its removal has the backup of its predecessor until the next round.
+            let last_at = self.backups.as_ref().and_then(|backups| backups.record(&subject).succeeded_at);
+            let is_inherited =
+                claim.shared_id() == Some(snapshot.subject.name()) && last_at == Some(snapshot.at);
+            (snapshot.subject == subject || is_inherited) && snapshot.at.millis() <= until_millis
         };
         let is_of_set = |snapshot: &&BackupSnapshot| set.iter().any(|claim| is_of(claim, snapshot));
         let snapshots = Vec::from_iter(snapshots.iter().filter(is_of_set).cloned());

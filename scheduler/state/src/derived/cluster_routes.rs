@@ -16,6 +16,9 @@ pub const API_ROUTE: &str = "(api)";
 const API_TIMEOUT_MILLIS: u32 = 3_600_000;
 /// Earlier agents cannot read a table with withdrawn ingresses.
 const WITHDRAWAL_SINCE: u16 = 11;
+/// Nor one with the outer addresses of ingresses, of which a few are enough.
+const DOORS_SINCE: u16 = 12;
+const DOORS_MAX: usize = 8;
 
 impl State {
     /// Returns this part, without certificates.
@@ -38,7 +41,24 @@ impl State {
         if !withdrawn.is_empty() && !self.agents.values().all(reads_it) {
             withdrawn.clear();
         }
-        RoutingTable { routes, front: settings.front.clone(), withdrawn, ..RoutingTable::default() }
+        let doors = self.outer_doors();
+        RoutingTable { routes, front: settings.front.clone(), withdrawn, doors, ..RoutingTable::default() }
+    }
+
+    /// Returns the addresses at which an agent that is cut off can ask whether other ingresses serve.
+    fn outer_doors(&self) -> Vec<SocketAddr> {
+        let door = |agent: &Arc<Agent>| {
+            let ip =
+                agent.info.public_ingress_ips().next().or(agent.info.outside.other_ips.first().copied())?;
+            Some(SocketAddr::new(ip, agent.info.outside.ingress?.port()))
+        };
+        let mut doors = Vec::from_iter(self.ingress_agents().filter_map(door).take(DOORS_MAX));
+        doors.sort();
+        doors.dedup();
+
+        let reads_them =
+            |agent: &Arc<Agent>| agent.presence == Presence::Lost || speaks(&agent.info.version, DOORS_SINCE);
+        if doors.len() > 1 && self.agents.values().all(reads_them) { doors } else { Vec::new() }
     }
 
     /// Whether the API has this host. An app with a path of it would get the cookies of the web UI.

@@ -11,8 +11,8 @@ use std::fmt;
 use mutants::Mutant;
 
 use super::{
-    AccessCommand, Command, Deploy, GroupCommand, JobCommand, KillReason, MasterInfo, RefusalReason, State,
-    StoreCommand, VolumeCommand, VolumeStep,
+    AccessCommand, BackupCommand, Command, Deploy, GroupCommand, JobCommand, KillReason, MachineCommand,
+    MasterInfo, RefusalReason, State, StoreCommand, VolumeCommand, VolumeStep,
 };
 
 /// A format of log entries and snapshots. A master that reads one reads those of all earlier releases.
@@ -179,6 +179,10 @@ impl Command {
             | Command::ForgetAgent { .. }
             | Command::Report { .. } => FeatureLevel::ONE_MASTER,
             Command::RegisterAgent { info, .. } if info.outside.is_name_unknown => FeatureLevel::LEVEL_19,
+            Command::Backup(BackupCommand::NoteMisdated { .. } | BackupCommand::Inherit { .. })
+            | Command::Machine(MachineCommand::MarkOff(_) | MachineCommand::Forget { .. }) => {
+                FeatureLevel::LEVEL_19
+            }
             Command::Group(GroupCommand::CountDown { .. } | GroupCommand::SetLifetime { .. }) => {
                 FeatureLevel::LEVEL_17
             }

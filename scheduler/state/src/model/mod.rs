@@ -83,6 +83,7 @@ pub use traffic::network::*;
 pub use traffic::route_owners::{RouteObstacle, RouteOwners};
 pub use volumes::VolumeClaim;
 pub use volumes::backups::*;
+pub use volumes::empty_start::*;
 pub use volumes::mirrors::*;
 pub use volumes::replicas::*;
 pub use volumes::store::*;

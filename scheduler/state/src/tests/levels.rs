@@ -79,6 +79,9 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         super::members::use_members(&mut test);
         super::checkpoints::use_resumption(&mut test);
     }
+    if level.since_0_7() {
+        super::bad_day::use_bad_day(&mut test);
+    }
     test
 }
 

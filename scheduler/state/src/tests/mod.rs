@@ -6,6 +6,7 @@ mod alerts;
 mod app_indexes;
 mod arrays;
 mod backups;
+mod bad_day;
 mod certificates;
 mod checkpoints;
 mod dependencies;

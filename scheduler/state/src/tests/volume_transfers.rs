@@ -212,6 +212,8 @@ fn a_revert_or_the_removal_of_the_target_goes_back_to_the_source() {
         if is_removed {
             assert_eq!(db.test.run(Command::ForgetAgent { id: db.test.agent(1) }), Outcome::Done);
         } else {
+            assert_eq!(db.begin(8, VolumeTransferKind::Revert, 0), Err(VolumeRefusal::MayBeOn("n1".into())));
+            db.test.run(Command::Machine(crate::model::MachineCommand::MarkOff(db.test.agent(1))));
             db.transfer(8, VolumeTransferKind::Revert, 0);
         }
         assert_eq!((db.claim().current_copy(), db.released(0)), (source, Vec::new()));

@@ -326,7 +326,8 @@ pub(super) fn agent_actions(context: &PageContext<'_>, agent: &Agent) -> Vec<Act
             Action::new("Forget", effect, "DELETE", url.clone(), command)
         } else {
             let effect = format!(
-                "{effect} Apps and jobs with data in persistent volumes there restart with empty volumes."
+                "{effect} Apps and jobs with data in persistent volumes there restart with empty volumes. It is refused if \
+                 one of them has another copy or a backup."
             );
             let (url, command) = (format!("{url}?wipe=true"), format!("{command} --wipe"));
             Action::new("Forget", effect, "DELETE", url, command).confirmed_by(host)

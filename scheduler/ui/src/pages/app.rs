@@ -628,6 +628,7 @@ fn task_row(context: &PageContext<'_>, entry: &AppEntry, task: &Task, used: Opti
             " " @if is_primary { strong { "primary" } } @else { span.quiet { "standby" } }
         }
         @if let Some(reason) = reason { p { (sentence(&reason)) } }
+        @if let Some(failure) = context.state.why_not_primary(task) { p { "Its primary check fails: " (failure) } }
         @if let Some(reason) = stays_because(context.state, task, reports, conditions, context.now) {
             p { "Not moved: " (sentence(&reason)) }
         }
@@ -637,7 +638,10 @@ fn task_row(context: &PageContext<'_>, entry: &AppEntry, task: &Task, used: Opti
         @if task.is_outdated(&entry.app) { " " (badge("grey", "outdated")) }
     };
     let cells = vec![
-        html! { a href=(task_url(&task.id, None)) { (short_task(&task.id)) } (start_number(&task.id)) },
+        html! {
+            @if let Some(member) = task.member_name() { (member) " " }
+            a href=(task_url(&task.id, None)) { (short_task(&task.id)) } (start_number(&task.id))
+        },
         state,
         html! { a href=(agent_url(&task.agent)) { (agent_hostname(agent, &task.agent)) } },
         port_links(task, agent),

@@ -57,6 +57,10 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
                     @if status.deployments == 0 { " " span.quiet { "No active deployments." } }
                 }
             }
+            @if !status.recovery.is_empty() {
+                p { "To finish the recovery of the masters:" }
+                ol { @for step in &status.recovery { li { (sentence(step)) } } }
+            }
             (problem_list(context, &listed, status.causes_left_out))
         }
         (deployments(context, &GroupId::root(), &listed))

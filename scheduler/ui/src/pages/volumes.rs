@@ -116,7 +116,7 @@ fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
     let cells = vec![
         match &volume.shared_by {
             None => {
-                html! { a href=(link) { (owner) } @if let Some(instance) = &volume.instance { " " (instance) } }
+                html! { a href=(link) { (owner) } @if let Some(instance) = volume.member.as_ref().or(volume.instance.as_ref()) { " " (instance) } }
             }
             Some(apps) => html! {
                 (owner) " " (badge("grey", "shared"))

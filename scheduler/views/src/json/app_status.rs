@@ -111,7 +111,7 @@ pub fn app_status(
             .collect(),
         waits: present_cause_first(state, entry, &measured.conditions, waits, now)
             .into_iter()
-            .map(|wait| wait_info(wait, &measured.standings))
+            .map(|wait| wait_info(state, wait, &measured.standings))
             .collect(),
         tasks: task_statuses(state, entry, &tasks, measured, now),
         tasks_left_out: left_out,
@@ -155,6 +155,8 @@ fn task_statuses<'s>(
             agent_id: task.agent.to_string(),
             agent_silent_seconds: silent_seconds,
             primary: state.is_primary(task),
+            primary_failure: state.why_not_primary(task).map(str::to_owned),
+            member: task.member_name(),
             // What a silent agent has last reported says nothing of now.
             healthy: if answers { task.health_verdict() } else { None },
             restarts: task

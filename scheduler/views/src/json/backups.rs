@@ -75,6 +75,7 @@ pub fn backup_info(state: &State, snapshot: &BackupSnapshot) -> BackupInfo {
         task_id: claim_of(state, &snapshot.subject).map(|claim| claim.task.to_string()),
         other_cluster: None,
         at: snapshot.at,
+        misdated: snapshot.misdated,
         bytes: snapshot.bytes,
     }
 }

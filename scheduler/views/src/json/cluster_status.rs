@@ -3,6 +3,7 @@
 
 use api::{CauseInfo, ClusterStatus, ProblemInfo, Reserved, Share};
 use base::time::Timestamp;
+use diagnosis::changes::recovery_steps::recovery_steps;
 use diagnosis::measured::master_status::{MasterRole, MasterStatus};
 use diagnosis::problems::{
     ClusterView, Problem, ProblemGroup, ProblemKind, Severity, SilentTasks, group_by_cause, problems,
@@ -122,19 +123,24 @@ pub fn cluster_status(
         cpus: Reserved { reserved: cores(&reserved), capacity: cores(&capacity) },
         mem: Reserved { reserved: reserved.mem_mib, capacity: capacity.mem_mib },
         gpus: (capacity.gpus > 0).then_some(Reserved { reserved: reserved.gpus, capacity: capacity.gpus }),
-        problems: problems.iter().map(problem_info).collect(),
+        problems: problems.iter().map(|problem| info_in(state, problem)).collect(),
         problems_left_out: left_out,
-        causes: groups.iter().map(cause_info).collect(),
+        causes: groups.iter().map(|group| cause_info(state, group)).collect(),
+        recovery: recovery_steps(state, &measured.conditions, &measured.set_aside),
         causes_left_out,
     };
     (status, groups)
 }
 
-fn cause_info(group: &ProblemGroup) -> CauseInfo {
+fn info_in(state: &State, problem: &Problem) -> ProblemInfo {
+    ProblemInfo { reason: problem.text(state), ..problem_info(problem) }
+}
+
+fn cause_info(state: &State, group: &ProblemGroup) -> CauseInfo {
     CauseInfo {
         severity: severity_name(group.severity).into(),
-        problem: problem_info(&group.cause),
-        affects: group.effects.iter().map(problem_info).collect(),
+        problem: info_in(state, &group.cause),
+        affects: group.effects.iter().map(|effect| info_in(state, effect)).collect(),
         affects_left_out: group.effects_left_out,
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use api::{DeploymentInfo, EventPlan, PlanGroup, StepAction, StepInfo, WaitInfo};
 use base::ids::AppId;
 use base::time::Timestamp;
+use diagnosis::reasons::with_override;
 use diagnosis::waits::{QueueReports, Wait, WaitCause, deployment_waits};
 use spec::app::App;
 use state::agent_condition::ObservedConditions;
@@ -35,7 +36,7 @@ pub fn deployment_info(
     };
     let waits = || {
         let waits = deployment_waits(state, deployment, reports, now).into_iter();
-        waits.map(|wait| wait_info(wait.with_agent(state, agents, now), standings)).collect()
+        waits.map(|wait| wait_info(state, wait.with_agent(state, agents, now), standings)).collect()
     };
     DeploymentInfo {
         id: deployment.id.to_string(),
@@ -52,11 +53,11 @@ pub fn deployment_info(
     }
 }
 
-pub(super) fn wait_info(wait: Wait, standings: &Standings) -> WaitInfo {
+pub(super) fn wait_info(state: &State, wait: Wait, standings: &Standings) -> WaitInfo {
     let Wait { app, cause, reason, since, until, count, tasks, progress, advice, .. } = wait;
     WaitInfo {
         needs_person: advice.is_some(),
-        advice: advice.map(|advice| advice.to_string()),
+        advice: advice.map(|advice| with_override(state, app.as_str(), advice.to_string())),
         agent_problem: reason.agent_problem().map(ToString::to_string),
         check_failed: (cause == WaitCause::Health).then(|| reason.is_failed_check()),
         kept_unhealthy: reason.is_kept_unhealthy().then_some(true),

@@ -33,6 +33,7 @@ pub fn machine_list(state: &State, measured: &MeasuredAgents, masters: &[MasterS
         }
         let Some(agent) = agent_of(state, machine) else { continue };
         let outside = &agent.info.outside;
+        machine.lost_master = state.has_lost_master(agent.info.ip);
         machine.public_ips = texts(&outside.public_ips);
         machine.roles.extend(outside.ingress.map(|_| "ingress".into()));
         machine.expected_mem = agent.expected_mib();

@@ -100,5 +100,15 @@ pub(super) fn effects(before: &State, after: &State, plan: &ChangePlan) -> Relea
     let has_data = |id: &str| before.app_by_path(id).is_some_and(|entry| entry.app.serves_data());
     let restarted = plan.apps.iter().filter(|it| it.replaced > 0 && has_data(&it.app));
     effects.restarted_with_data = restarted.map(|it| it.app.clone()).collect();
+
+    for changed in &plan.apps {
+        if let (Some(old), Some(new)) = (before.app_by_path(&changed.app), after.app_by_path(&changed.app)) {
+            effects
+                .fewer_members
+                .extend(diagnosis::changes::data_warnings::fewer_members(&old.app, &new.app));
+        }
+    }
+    let has_members = |id: &&String| before.app_by_path(id).is_some_and(|entry| entry.app.members);
+    effects.removed_members = plan.removed.iter().map(|it| &it.app).filter(has_members).cloned().collect();
     effects
 }

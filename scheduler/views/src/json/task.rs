@@ -48,6 +48,8 @@ pub fn task_info(
         outdated: fields.extension(is_outdated),
         ports: if active { task.host_ports.to_vec() } else { Vec::new() },
         primary: fields.extension(|| state.is_primary(task)).flatten(),
+        primary_failure: fields.extension(|| state.why_not_primary(task).map(str::to_owned)).flatten(),
+        member: fields.extension(|| task.member_name()).flatten(),
         reason: fields.extension(reason).flatten(),
         region: attribute("region"),
         restarts: fields.extension(|| task.restarts()).flatten().map(|restarts| api::RestartInfo {

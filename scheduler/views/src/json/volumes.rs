@@ -54,6 +54,8 @@ pub fn volume_info(state: &State, claim: &VolumeClaim, measured: VolumeMeasureme
         shared_by: claim.shared_id().map(|_| texts(apps.iter().map(|entry| &entry.app.id))),
         has_data: claim.shared_id().map(|_| claim.has_data),
         instance: claim.job_instance().map(str::to_owned).or(index),
+        member: state.member_name(claim),
+        rebuildable: state.is_of_member(claim).then(|| state.can_be_rebuilt(claim, |_| false)),
         host: host(&claim.agent),
         agent_id: claim.agent.to_string(),
         container_paths: texts(volumes().map(|(path, _)| path).chain(targets)),

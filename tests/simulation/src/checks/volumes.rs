@@ -77,6 +77,7 @@ impl Checks {
                     | Command::Group(_)
                     | Command::RevertDeployment { .. }
                     | Command::ForgetAgent { .. }
+                    | Command::Machine(state::MachineCommand::Forget { .. })
                     | Command::Job(JobCommand::Remove { .. })
                     | Command::Volume(VolumeCommand { step: VolumeStep::Delete, .. })
             )

@@ -75,8 +75,12 @@ impl Alerts {
             .map(|key| Arc::new(Alert { key: key.clone(), subject: key.clone(), ..Alert::default() }))
             .collect();
         let channel = world.state().alerting.channels[NAME].clone();
-        let changes =
-            self.timers.1.due(&Findings { alerts, present, is_partial }, &channel.firing, DELAY, self.now);
+        let changes = self.timers.1.due(
+            &Findings { alerts, present, down: Default::default(), is_partial },
+            &channel.firing,
+            DELAY,
+            self.now,
+        );
         if changes.is_empty() || !is_reachable {
             return Ok(());
         }

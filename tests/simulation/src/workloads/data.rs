@@ -33,8 +33,18 @@ pub(super) struct Data {
 impl Data {
     pub(super) fn save(&mut self, volume: VolumeKey, origin: &str, at: Timestamp, writes: Writes) {
         let (id, subject) = (self.repository.len().to_string(), BackupSubject::Volume(volume));
-        self.repository
-            .push((BackupSnapshot { id, subject, origin: origin.to_owned(), at, bytes: 1 }, writes));
+        self.repository.push((
+            BackupSnapshot {
+                id,
+                subject,
+                origin: origin.to_owned(),
+                at,
+                bytes: 1,
+                saved_at: None,
+                misdated: None,
+            },
+            writes,
+        ));
     }
 }
 

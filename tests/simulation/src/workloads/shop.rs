@@ -10,9 +10,9 @@ use spec::task::volumes::VolumeKey;
 use spec::validation::features::Features;
 use spec::wire::MachineConditions;
 use state::{
-    Agent, BackupCommand, Command, Deploy, FailoverGround, GroupCommand, GroupDeploy, GroupRequest,
-    KillReason, MirrorStep, Outcome, Presence, ReleaseRequest, SchedulingChange, VolumeClaim, VolumeCommand,
-    VolumeStep, VolumeTransferKind,
+    BackupCommand, Command, Deploy, FailoverGround, GroupCommand, GroupDeploy, GroupRequest, KillReason,
+    MirrorStep, Outcome, Presence, ReleaseRequest, SchedulingChange, VolumeClaim, VolumeCommand, VolumeStep,
+    VolumeTransferKind,
 };
 
 use super::volume_leader::ORIGIN;
@@ -61,13 +61,7 @@ impl Workload for Shop {
             9 => world.take_down().and_then(|()| world.delete_volumes()),
             10..13 => world.roll_back(),
             13..19 => world.ask(&claim, begin(VolumeTransferKind::Move, Some(agent))),
-            // A person would make sure that a machine which may be lost is off.
-            19 if world
-                .machine(&claim.agent)
-                .is_none_or(|machine| !machine.on || world.is_heard(&claim.agent)) =>
-            {
-                world.ask(&claim, begin(VolumeTransferKind::Revert, None))
-            }
+            19 => world.revert(&claim),
             20..22 => world.drain(&claim.agent),
             22..30 => world.run(Command::SetScheduling { agent, change: SchedulingChange::Resume }).map(drop),
             30..42 => world.fail_over(&claim),
@@ -146,12 +140,6 @@ impl World<'_> {
         self.run(Command::Volume(VolumeCommand { volume: claim.key(), id, step })).map(drop)
     }
 
-    fn is_heard(&self, agent: &AgentId) -> bool {
-        let is_present = |agent: &Arc<Agent>| agent.presence == Presence::NotLost && !agent.names_withdrawn;
-        self.machine(agent).is_some_and(|machine| machine.is_connected())
-            && self.state().agents.get(agent).is_some_and(is_present)
-    }
-
     /// Whether a wipe is as the person means it: the data is there, or `status` has said that it is not.
     fn forgive(&mut self, claim: &VolumeClaim) -> bool {
         let Some(writes) = self.primary(claim).map(|copy| copy.writes.clone()) else {
@@ -215,6 +203,14 @@ impl World<'_> {
             }
         };
         self.ask(claim, VolumeStep::Mirror(MirrorStep::FailOver(ground)))
+    }
+
+    /// Reverts whatever the machine does. Of one that is off, the person says so first.
+    fn revert(&mut self, claim: &VolumeClaim) -> Checked {
+        if self.machine(&claim.agent).is_none_or(|machine| !machine.on) {
+            self.run(Command::Machine(state::MachineCommand::MarkOff(claim.agent.clone())))?;
+        }
+        self.ask(claim, VolumeStep::Begin { kind: VolumeTransferKind::Revert, to: None })
     }
 
     /// Cuts a machine off for longer than its leases.

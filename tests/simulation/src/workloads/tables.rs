@@ -237,11 +237,11 @@ impl TableSession {
         let mut table = state.routing_table(scope, &|_| false);
         let own = state.cluster_routes();
         table.routes.splice(..0, own.routes);
-        (table.front, table.withdrawn) = (own.front, own.withdrawn);
+        (table.front, table.withdrawn, table.doors) = (own.front, own.withdrawn, own.doors);
         table.withdrawn.sort();
         table.withdrawn.dedup();
         if report.is_on_demand {
-            (table.front, table.withdrawn) = Default::default();
+            (table.front, table.withdrawn, table.doors) = Default::default();
             table.routes.clear();
             table.pages.clear();
             table.ports.retain(|port| port.is_published);

@@ -25,7 +25,7 @@ use crate::shared::ids::{find_app_or_task, short_deployment, short_task};
 use crate::shared::listing::{Listing, parse, take_field};
 use crate::shared::logs::log_tasks::{LogTask, split_task_id};
 use crate::shared::routes::{maintenance_lines, route_lines};
-use crate::shared::{backups, containers, logs, releases};
+use crate::shared::{backups, containers, logs, recovery, releases};
 
 /// Number of log lines that are shown of the last task that has failed.
 const LOG_LINES: u32 = 5;
@@ -174,6 +174,7 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
     lines.extend(rows.lines(&[2], &none));
     let further = causes.len().saturating_sub(PROBLEMS_SHOWN) + causes_left_out;
     lines.extend(left_out(further, "problems; `clusterctl status --output json` has up to 100"));
+    lines.extend(recovery::step_lines(&status.recovery));
     lines
 }
 
@@ -339,7 +340,7 @@ fn task_lines(status: &AppStatus, now: Timestamp) -> Vec<String> {
             None => "-".to_owned(),
         };
         rows.add_row([
-            short_task(&task.id),
+            cells::task_name(&task.id, task.member.as_deref()),
             state(&task.state, task.outdated, task.agent_silent_seconds) + cells::role(task.primary),
             health,
             task.host.to_string(),
@@ -358,6 +359,7 @@ fn task_lines(status: &AppStatus, now: Timestamp) -> Vec<String> {
         if !is_said(status, reason) && said.insert(reason) {
             rows.add_note(reason);
         }
+        rows.add_note(&cells::primary_note(task.primary_failure.as_deref()));
         if !task.devices.is_empty() {
             rows.add_note(&format!("devices: {}", task.devices.join(", ")));
         }

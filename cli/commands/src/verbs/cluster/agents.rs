@@ -41,9 +41,13 @@ pub async fn run(master: &MasterClient, output: Output, verb: AgentsVerb) -> any
         }
         AgentsVerb::Off(agent) => {
             let result = "is off: its tasks start elsewhere, and its persistent volumes wait for it";
-            schedule(master, output, &agent.agent, "off", result).await
+            schedule(master, output, &agent.agent, "off", result).await?;
+            crate::shared::recovery::print_next_step(master).await;
+            Ok(())
         }
-        AgentsVerb::Remove { agent, wipe } => remove(master, output, &agent.agent, wipe).await,
+        AgentsVerb::Remove { agent, wipe, start_empty } => {
+            remove(master, output, &agent.agent, wipe, &start_empty).await
+        }
         AgentsVerb::Revoke(agent) => revoke(master, output, &agent.agent).await,
     }
 }
@@ -285,9 +289,19 @@ fn progress(agent: &AgentDetails, said: &mut BTreeSet<String>) -> Vec<String> {
     lines
 }
 
-async fn remove(master: &MasterClient, output: Output, name: &str, wipe: bool) -> anyhow::Result<()> {
+async fn remove(
+    master: &MasterClient,
+    output: Output,
+    name: &str,
+    wipe: bool,
+    start_empty: &[String],
+) -> anyhow::Result<()> {
     let agent = find(master, name).await?;
-    let path = format!("{}?wipe={wipe}", agent_path(&agent));
+    let path = format!(
+        "{}?wipe={wipe}{}",
+        agent_path(&agent),
+        crate::shared::cluster::start_empty_query(start_empty)
+    );
     let answer = master.call(Method::DELETE, &path, None).await?;
     if output == Output::Json {
         return print_json(&answer);

@@ -180,6 +180,11 @@ fn list_lines(list: BackupList) -> Vec<String> {
             size,
             backup.other_cluster.map_or("this".to_owned(), |other| format!("other ({other:.8})")),
         ]);
+        if let Some(date) = backup.misdated {
+            rows.add_note(&format!(
+                "its time is estimated: a clock that was ahead had dated it in the future, {date}"
+            ));
+        }
     }
     rows.lines(&[5], "no backups")
 }

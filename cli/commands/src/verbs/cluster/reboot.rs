@@ -100,6 +100,13 @@ pub async fn run(master: &MasterClient, output: Output, args: &RebootArgs) -> an
     }
     let has_ingress = |it: &MachineInfo| it.roles.contains(&"ingress".into());
     let doors = list.machines.iter().filter(|it| has_ingress(it)).count();
+    if doors > 1 {
+        warn_of_plain_dns(
+            master,
+            machines.iter().filter_map(|machine| info(machine)).filter(|it| has_ingress(it)),
+        )
+        .await?;
+    }
     let question = format!(
         "Reboot {}? Volumes with a mirror move there. Other tasks with volumes stop meanwhile. [y/N]",
         names.join(", ")
@@ -118,6 +125,25 @@ pub async fn run(master: &MasterClient, output: Output, args: &RebootArgs) -> an
         })?;
     }
     rebalance::run(master, output, args.timeout).await
+}
+
+/// Says which addresses fail for a while, unless a hook job takes them out of the public DNS.
+async fn warn_of_plain_dns(
+    master: &MasterClient,
+    doors: impl Iterator<Item = &MachineInfo>,
+) -> anyhow::Result<()> {
+    let settings = master.get_optional::<api::IngressSettingsInfo>("/v1/ingress?embed=hookJob").await?;
+    let has_hook = settings.and_then(|settings| settings.hook_job).is_some_and(|job| !job.is_empty());
+    let addresses = Vec::from_iter(doors.map(|door| door.public_ips.first().unwrap_or(&door.ip).as_str()));
+
+    if !has_hook && !addresses.is_empty() {
+        terminal::print_error(&format!(
+            "note: if plain DNS records lead to {}, visitors who get the address of a machine that reboots wait or fail. A balancer \
+             or a hook job avoids that",
+            addresses.join(", ")
+        ));
+    }
+    Ok(())
 }
 
 fn choose<'a>(

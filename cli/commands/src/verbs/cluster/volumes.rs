@@ -31,6 +31,7 @@ use crate::shared::backups;
 use crate::shared::cluster::path_of;
 use crate::shared::ids::{short_task, url_segment};
 use crate::shared::listing::{Listing, parse, take_field};
+use crate::shared::recovery;
 
 /// Time between two looks at a transfer.
 const POLL: Duration = Duration::from_millis(250);
@@ -172,7 +173,8 @@ fn volume_lines(volumes: Vec<VolumeInfo>) -> Vec<String> {
 
 fn name_of(volume: &VolumeInfo) -> String {
     let owner = &volume.owner;
-    volume.instance.as_ref().map_or_else(|| owner.clone(), |instance| format!("{owner} {instance}"))
+    let part = volume.member.as_ref().or(volume.instance.as_ref());
+    part.map_or_else(|| owner.clone(), |part| format!("{owner} {part}"))
 }
 
 /// Says what is happening to a volume; empty if nothing is.
@@ -398,6 +400,7 @@ pub(super) async fn finish_restore(
             print_place(&parse(&answer)?, detach);
         }
     }
+    recovery::print_next_step(master).await;
     Ok(())
 }
 

@@ -102,10 +102,16 @@ pub async fn check(
     }
 }
 
-/// A plan of apps cannot remove one, but it can take its ports and names away.
+/// A plan of apps cannot remove one, but it can take its ports and names away. Its persistent volumes must not change.
 pub fn emptied(app: &Value) -> Value {
-    json!({"id": id_of(app), "instances": 0, "portDefinitions": [],
-        "container": {"type": "DOCKER", "docker": {"image": app["container"]["docker"]["image"]}}})
+    let mut emptied = json!({"id": id_of(app), "instances": 0, "portDefinitions": [],
+        "container": {"type": "DOCKER", "docker": {"image": app["container"]["docker"]["image"]}}});
+
+    if app["residency"].is_object() {
+        emptied["residency"] = app["residency"].clone();
+        emptied["container"]["volumes"] = app["container"]["volumes"].clone();
+    }
+    emptied
 }
 
 async fn refusal_of(master: &MasterClient, document: &Value) -> anyhow::Result<Option<ErrorResponse>> {

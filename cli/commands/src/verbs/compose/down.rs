@@ -22,6 +22,7 @@ use crate::output::terminal;
 use crate::shared::backups::await_queued;
 use crate::shared::ids::url_segment;
 use crate::shared::question::confirm;
+use crate::shared::releases;
 use crate::shared::wait::AcceptedChange;
 
 pub async fn down(
@@ -43,6 +44,13 @@ pub async fn down(
     let is_deleted =
         |name: &str| args.volumes && compose::translate::is_deleted_by_down(project.as_ref(), name);
     if args.volumes {
+        if let Some(group) = releases::known(master, &deployed.group).await.protected {
+            ensure!(
+                master.overrides_protection(),
+                "{group} is protected, so nothing was deleted. If you mean it, add --override-protection"
+            );
+        }
+
         let (doomed, _) = sort_volumes(master, &deployed, removed, is_deleted).await?;
         let members = services.iter().filter(|it| it.definition.members).map(|it| it.definition.id.as_str());
         let ids = Vec::from_iter(doomed.iter().map(|(id, _)| id.as_str()).chain(members)).join(", ");

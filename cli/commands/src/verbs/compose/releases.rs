@@ -111,8 +111,16 @@ pub fn query(project: &Project, args: &UpArgs, last: &ReleaseList, unbuilt: &[(S
     releases::query_of_commit(&args.release, commit) + &expires
 }
 
-/// Asks at a terminal before a service that has data restarts for anything but a new image or new files.
+/// Asks at a terminal before a service loses members, or one that has data restarts for anything but a new image or new files.
 pub async fn confirm_restarts(master: &MasterClient, plan: &ReleasePlan) -> anyhow::Result<()> {
+    for warning in &plan.effects.fewer_members {
+        ensure!(confirm(&format!("{warning}. Go on? [y/N]")).await?, "nothing was changed");
+    }
+    for app in &plan.effects.removed_members {
+        let question = format!("Remove {app}, and set the data of its members aside? [y/N]");
+        ensure!(confirm(&question).await?, "nothing was changed");
+    }
+
     for app in plan.plan.apps.iter().filter(|app| plan.effects.restarted_with_data.contains(&app.app)) {
         let is_expected = |field: &str| {
             [
@@ -189,8 +197,10 @@ pub async fn advise_rollback(master: &MasterClient, project: &str, version: base
             "the project is now a mixture: the new release has {new}, and the old one still {old}"
         ));
     }
+    let is_protected = releases::known(master, &deployed.group).await.protected.is_some();
+    let option = if is_protected { " --override-protection" } else { "" };
     terminal::print_error(&format!(
-        "to return all of it to release {number}: `clusterctl rollback {}`",
+        "to return all of it to release {number}: `clusterctl rollback {}{option}`",
         deployed.group
     ));
 }

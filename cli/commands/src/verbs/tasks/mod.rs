@@ -16,10 +16,11 @@ use crate::args::{GREEN, Output, RED, YELLOW};
 use crate::output::table::{age, paint, print_json, table};
 use crate::output::terminal;
 use crate::shared::apps::{IsGroup, below, get_of_app};
-use crate::shared::cells::{ports, role, state};
+use crate::shared::cells::{self, ports, role, state};
 use crate::shared::deployments::{QueuedApp, queue_items};
-use crate::shared::ids::{find_task, short_task};
+use crate::shared::ids::find_task;
 use crate::shared::listing::{Listing, parse, take_field};
+use crate::shared::question::confirm;
 
 /// Lists tasks, of one app, of a group or of all, and those that wait to be started.
 pub async fn list(master: &MasterClient, output: Output, app: Option<&str>) -> anyhow::Result<Listing> {
@@ -64,7 +65,7 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
         };
         rows.add_row([
             task.app_id.to_string(),
-            short_task(&task.id),
+            cells::task_name(&task.id, task.member.as_deref()),
             state(shown, task.outdated == Some(true), task.agent_silent_seconds) + role(task.primary),
             health(task),
             task.machine_name().to_owned(),
@@ -75,6 +76,7 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
         if said.insert((&task.app_id, reason)) {
             rows.add_note(reason);
         }
+        rows.add_note(&cells::primary_note(task.primary_failure.as_deref()));
         rows.add_note(&volumes(task));
     }
     let dash = || "-".to_owned();
@@ -123,6 +125,9 @@ pub async fn kill(
     if let Some(run) = parsed.run().filter(|_| !wipe) {
         bail!("{task} belongs to a run: `clusterctl stop {run}` ends it");
     }
+    if wipe {
+        confirm_wipe_of_member(master, &parsed).await?;
+    }
     let answer = master.call(Method::POST, &path, Some(&value!({"ids": [id]}))).await?;
     let KilledTasks { tasks, deployment_id, .. } = parse(&answer)?;
     let killed = tasks.is_some_and(|tasks| !tasks.is_empty());
@@ -150,6 +155,24 @@ pub async fn kill(
         (true, _, true) => format!("{task} is being stopped, and its persistent volumes are deleted"),
         _ => format!("{task} is being stopped"),
     });
+    Ok(())
+}
+
+/// Asks at a terminal before the data of a member goes that the others cannot give back.
+async fn confirm_wipe_of_member(master: &MasterClient, task: &TaskId) -> anyhow::Result<()> {
+    let volumes = master.get_optional::<api::VolumeList>("/v1/volumes").await?.unwrap_or_default().volumes;
+    let is_own = |volume: &&api::VolumeInfo| {
+        volume.task_id.parse::<TaskId>().is_ok_and(|it| it.instance == task.instance)
+    };
+
+    if let Some(api::VolumeInfo { member: Some(member), rebuildable: Some(false), owner, .. }) =
+        volumes.iter().find(is_own)
+    {
+        let question = format!(
+            "The other members of {owner} are no healthy majority, so {member} may have the only copy of its data. Delete it? [y/N]"
+        );
+        anyhow::ensure!(confirm(&question).await?, "nothing was deleted");
+    }
     Ok(())
 }
 

@@ -29,8 +29,8 @@ pub(super) fn merge(current: &App, mut update: RawApp) -> RawApp {
         !writes(&current.shared_volumes) && update.shared_volumes.as_deref().is_some_and(writes);
     let is_rolling = current.upgrade_strategy.minimum_health_capacity == 1.0
         && current.upgrade_strategy.maximum_over_capacity == 1.0;
-    let upgrade_strategy = Some(current.upgrade_strategy).filter(|_| !(begins_to_write && is_rolling));
-    let upgrade_strategy = upgrade_strategy.filter(|_| update.half_strategy.is_none());
+    let keeps_strategy = !(begins_to_write && is_rolling) && update.half_strategy.is_none();
+    let upgrade_strategy = keeps_strategy.then_some(current.upgrade_strategy);
     RawApp {
         upgrade_strategy: update.upgrade_strategy.or(upgrade_strategy),
         half_strategy: update.half_strategy,

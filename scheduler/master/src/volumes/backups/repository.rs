@@ -17,7 +17,8 @@ use spec::backups::{BackupSnapshot, BackupTarget};
 use spec::limits::BACKUP_STALL_SECONDS;
 use spec::task::volumes::VolumeKey;
 use spec::wire::Fence;
-use state::BackupSettings;
+use state::feasibility::speaks;
+use state::{BackupCommand, BackupSettings, Command};
 use system::clock;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -38,6 +39,8 @@ const STALL_MAX: Duration = Duration::from_secs(BACKUP_STALL_SECONDS);
 /// How long an agent tries to reach the repository before the next one tries too, and how many do.
 const HEAD_START: Duration = Duration::from_secs(1);
 const TRIED_AGENTS_MAX: usize = 32;
+/// The first version of the protocol with [`BackupAction::Redate`].
+const REDATE_SINCE: u16 = 12;
 
 /// What the state keeps encrypted. The password itself is kept nowhere.
 #[derive(Debug, Serialize, Deserialize)]
@@ -126,9 +129,47 @@ impl RemoteRepository {
         }
     }
 
-    /// Lists all snapshots, the oldest first.
+    /// Lists all snapshots, the oldest first. None is dated in the future.
     pub async fn snapshots(&self) -> TransferResult<Vec<BackupSnapshot>> {
+        let mut snapshots = self.snapshots_as_dated().await?;
+        self.correct_dates(&mut snapshots);
+        Ok(snapshots)
+    }
+
+    async fn snapshots_as_dated(&self) -> TransferResult<Vec<BackupSnapshot>> {
         self.ask(&self.reaching_worker().await?, BackupAction::List, Vec::new()).await
+    }
+
+    fn correct_dates(&self, snapshots: &mut [BackupSnapshot]) -> Vec<BackupSnapshot> {
+        let repaired_at = self.cluster.state().backups.as_ref().and_then(|backups| backups.time_repaired_at);
+        state::correct_dates(snapshots, clock::now(), repaired_at)
+    }
+
+    /// Stores the right dates of this cluster's snapshots that lie in the future, and has `status` report them.
+    pub(super) async fn store_corrected_dates(&self) -> TransferResult<()> {
+        let mut corrected = self.correct_dates(&mut self.snapshots_as_dated().await?);
+        let origin = self.origin();
+        corrected.retain(|snapshot| snapshot.origin == origin);
+        let Some(latest) = corrected.iter().filter_map(|snapshot| snapshot.misdated).max() else {
+            return Ok(());
+        };
+
+        let (state, agent) = (self.cluster.state(), self.reaching_worker().await?);
+        let can_redate =
+            state.agents.get(&agent).is_some_and(|agent| speaks(&agent.info.version, REDATE_SINCE));
+        if !can_redate || !state.feature_level().since_0_7() {
+            return Err(refused(format!(
+                "a backup is dated {latest}, so none is deleted until version 0.7 runs on all machines and corrects that"
+            )));
+        }
+
+        let ahead_millis = latest.millis_since(clock::now());
+        self.cluster
+            .propose(Command::Backup(BackupCommand::NoteMisdated { ahead_millis }))
+            .await
+            .map_err(refused)?;
+        let body = serde_json::to_vec(&corrected).map_err(refused)?;
+        self.ask::<Vec<u64>>(&agent, BackupAction::Redate, body).await.map(drop)
     }
 
     /// Returns a file of a snapshot, or a tar archive of a directory.

@@ -10,6 +10,7 @@ use spec::backups::BackupSubject;
 use state::{BackupCommand, BackupResult, Backups, Command, Condition, State};
 use system::clock;
 use tokio::time::sleep;
+use tracing::{info, warn};
 use transfer::{BackupAction, ClusterParts, TransferError, TransferResult};
 
 use super::repository::{KEYS_PURPOSE, RemoteRepository, cluster_keys, refused};
@@ -27,6 +28,18 @@ pub(in crate::volumes) async fn take(
     let began_at = clock::now();
     let attempt = async {
         let repository = RemoteRepository::of(cluster, &backups.settings)?;
+        if subjects == [BackupSubject::Prune] {
+            if !backups.may_prune(clock::now(), clock::wall()) {
+                info!("no backup is pruned for now, since a clock may be ahead");
+                return Ok(Vec::new());
+            }
+            repository.store_corrected_dates().await?;
+        } else if backups.has_dates_to_correct()
+            && let Err(error) = repository.store_corrected_dates().await
+        {
+            warn!(%error, "correcting the dates of backups failed; it is tried again before the next prune");
+        }
+
         let (agent, action, body) = prepare(&repository, &backups, subjects).await?;
         repository.follow::<Vec<u64>>(&agent, action, body, &cluster.volumes.backup_bytes).await
     };

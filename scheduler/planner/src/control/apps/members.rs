@@ -28,7 +28,8 @@ pub(in crate::control) fn keep_majority(view: &AppView<'_>, actions: &mut AppAct
         actions.set_due(view.now.plus_millis(RECHECK_MILLIS));
     }
     // A member may be healthy only within a quorum, so a correction has to reach all that fail.
-    if matches!(view.phase, AppPhase::Changing(ActionKind::RestartApplication, _))
+    if let AppPhase::Changing(ActionKind::RestartApplication, deployment) = view.phase
+        && view.state.was_down_before(deployment, view.id)
         && view.state.majority_of(view.id, |_| false).is_some_and(|majority| majority.serving == 0)
     {
         let failing = view.unsettled.iter().filter(|task| {

@@ -9,7 +9,7 @@ use master::volumes::backups::RemoteRepository;
 use spec::app::SharedVolume;
 use spec::backups::{BackupSnapshot, BackupSubject};
 use spec::task::volumes::VolumeKey;
-use state::{Command, Presence, State, VolumeClaim, VolumeCommand, VolumeStep};
+use state::{BackupCommand, Command, Presence, State, VolumeClaim, VolumeCommand, VolumeStep};
 
 use super::{choose, latest_time, named_volumes, visible_snapshots};
 use crate::context::ApiContext;
@@ -26,7 +26,7 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult
     let (name, into) = (request.query.get("name").unwrap_or_default(), request.query.get("into"));
     if into.is_none() && !name.is_empty() {
         refuse_members(&api.cluster.state(), name)?;
-        create_missing(api, name).await?;
+        create_missing(api, request, name, to.clone()).await?;
     }
     let state = api.cluster.state();
     let (repository, parts) = match several_volumes(&state, name)? {
@@ -64,6 +64,7 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult
     let snapshot_of =
         |volume: &VolumeKey| Some(parts.iter().find(|part| part.0.key() == *volume)?.1.id.clone());
     repository.restore_each(&transfer, snapshot_of).await?;
+    note_inherited(api, &parts).await;
     let is_unused = first.shared_id().is_some() && state.apps_sharing(first).is_empty();
     // The restore has succeeded, whatever becomes of this.
     let all = match is_unused || into.is_some() {
@@ -97,27 +98,73 @@ fn refuse_members(state: &State, name: &str) -> ApiResult<()> {
     )))
 }
 
-/// Creates the shared volumes of an app or a group that have backups, and that no task has created yet. They would start empty beside
-/// the restored ones.
-async fn create_missing(api: &ApiContext, name: &str) -> ApiResult<()> {
+/// Records the backups from which new volumes were filled as theirs. They were made of earlier volumes with the same names.
+async fn note_inherited(api: &ApiContext, parts: &Parts) {
+    if !api.cluster.state().feature_level().since_0_7() {
+        return;
+    }
+    for (claim, snapshot) in parts {
+        let is_of_predecessor = claim.shared_id() == Some(snapshot.subject.name())
+            && snapshot.subject != BackupSubject::Volume(claim.key());
+        if is_of_predecessor {
+            let command =
+                BackupCommand::Inherit { volume: claim.key(), at: snapshot.at, bytes: snapshot.bytes };
+            let _made_up_for_by_the_next_round =
+                api.cluster.unrestricted().propose(Command::Backup(command)).await;
+        }
+    }
+}
+
+/// Creates the shared volumes of an app or a group that have backups and do not exist, since they would start empty. Without apps,
+/// as after `compose down -v`, it is not known which ones a group needs, so it gets all, on one machine.
+async fn create_missing(
+    api: &ApiContext,
+    request: &ApiRequest,
+    name: &str,
+    to: Option<AgentId>,
+) -> ApiResult<()> {
     let (state, path) = (api.cluster.state(), format!("/{}", name.trim_matches('/')));
+    let apps = Vec::from_iter(state.app_by_path(&path).into_iter().chain(state.apps_in(&path)));
+    let is_gone = apps.is_empty() && named_volumes(&state, name).is_empty();
+
+    // Each with the agent of a volume that it has to be beside.
     let mut missing = BTreeMap::new();
-    for app in state.app_by_path(&path).into_iter().chain(state.apps_in(&path)).map(|entry| &entry.app) {
+    for app in apps.iter().map(|entry| &entry.app) {
         let Some(beside) = state.shared_claims(app).next() else { continue };
         let mut ids = app.shared_volume_ids();
         ids.retain(|id| state.shared_claim(id).is_none());
         ids.retain(|id| app.backup_exclude.iter().all(|name| app.shared_volume_id(name) != *id));
         missing.extend(ids.into_iter().map(|id| (id, beside.agent.clone())));
     }
-    if missing.is_empty() {
+    if missing.is_empty() && !is_gone {
         return Ok(());
     }
+
     let (repository, mut snapshots) = visible_snapshots(api).await?;
     state::keep_own_backups(&mut snapshots, &repository.origin());
-    for BackupSnapshot { subject, .. } in &snapshots {
-        if let BackupSubject::Volume(key) = subject
-            && let Some(on) = key.shared_id().and_then(|id| missing.remove(id))
-        {
+    let at = latest_time(request)?;
+    snapshots.retain(|snapshot| at.is_none_or(|at| snapshot.at <= at));
+    let saved = snapshots.iter().filter_map(|snapshot| match &snapshot.subject {
+        BackupSubject::Volume(key) => Some((key.shared_id()?, &snapshot.subject)),
+        _ => None,
+    });
+    let saved = BTreeMap::from_iter(saved);
+
+    if is_gone {
+        let beside = state.shared_claims_in(&path).next().map(|claim| claim.agent.clone());
+        let roomiest = state.agents.values().filter(|agent| agent.can_back_up() && !agent.is_cordoned());
+        let roomiest = roomiest.max_by_key(|agent| agent.spare_mib()).map(|agent| agent.id.clone());
+        let on = to.or(beside).or(roomiest).map_or_else(|| repository.worker(), Ok)?;
+        for id in saved.keys() {
+            let is_in_group = id.rsplit_once('/').is_some_and(|(group, _)| group == path);
+            if is_in_group && state.shared_claim(id).is_none() {
+                missing.insert((*id).to_owned(), on.clone());
+            }
+        }
+    }
+
+    for (id, on) in missing {
+        if let Some(subject) = saved.get(id.as_str()) {
             destination(api, subject, None, on).await?;
         }
     }
@@ -139,7 +186,7 @@ fn several_volumes(state: &State, names: &str) -> ApiResult<Option<Vec<Arc<Volum
         if !is_shared {
             return Err(ApiError::not_found(format!(
                 "{name} has no shared volume, and only those are restored together; `clusterctl volumes` lists them. If its \
-                 project is gone, deploy that first"
+                 project is gone, restore that by its name"
             )));
         }
         own.retain(|claim| claim.shared_id() == Some(&path) || !state.is_excluded_from_backups(claim));
@@ -163,19 +210,6 @@ async fn choose_together(
             && at.is_none_or(|at| snapshot.at <= at)
     });
     state::keep_own_backups(&mut snapshots, &origin);
-    let group = format!("/{}", request.query.get("name").unwrap_or_default().trim_matches('/'));
-    let is_gone = |id: &&str| {
-        id.rsplit_once('/').is_some_and(|(own, _)| own == group) && state.shared_claim(id).is_none()
-    };
-    if let Some(gone) = snapshots.iter().map(|snapshot| snapshot.subject.name()).find(is_gone)
-        && state.apps_in(&group).next().is_none()
-    {
-        return Err(ApiError::conflict(format!(
-            "{group} is not deployed, so it is not known whether it needs {gone}, which is gone. Deploy it, as with `clusterctl compose \
-             up`, and repeat this command. Or name the volumes that it still has: {}",
-            ids(claims.iter().map(|claim| &**claim))
-        )));
-    }
     let when = at.map(|at| format!(" from {at} or earlier")).unwrap_or_default();
     let has_backup = |claim: &VolumeClaim| state.whole_backup(claim, &[], &snapshots).is_some();
     let (saved, unsaved): (Vec<_>, Vec<_>) = claims.iter().partition(|claim| has_backup(claim));

@@ -3,6 +3,12 @@
 use super::*;
 use crate::handlers::{ingress_settings, machines};
 
+const START_EMPTY: Field = Field(
+    "startEmpty",
+    Text,
+    "An app, job or shared volume that is to start empty, even if it has a mirror or a backup. Can be repeated.",
+);
+
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
     Route::new(Routes, "/v1/routes", VISIBLE, &[
@@ -103,11 +109,23 @@ pub(super) static ROUTES: &[Route] = &[
         change("DELETE", Barrier, Waiting, &[], "Moves a machine's volumes and tasks to others, and removes its master and its agent.",
             |call| Box::pin(machines::remove(call.api, call.request, call.id))).returns::<api::MachineRemoval>().query(&[
                 Field("machineIsOff", Flag, "If it does not respond: nothing runs there, and its volumes fail over."),
-                Field("wipe", Flag, "Gives up the volumes that have no mirror and cannot move."),
+                Field("wipe", Flag, "Gives up the volumes that cannot move, and have no other copy and no backup."),
+                START_EMPTY,
                 Field("force", Flag, "Goes on although the other machines lack memory."),
                 Field("deadline", Integer, "Seconds from the move of its last volume until remaining tasks are ended; 300 by default."),
                 Field("keep", Flag, "Only moves its work, and keeps it in the cluster."),
                 Field("by", Text, "The SSH address of the machine that replaces it, for `status`."),
+            ]),
+    ]),
+    Route::new(Agents, "/v1/machines/{machine}/removal", ADMINISTRATORS, &[
+        read(LeaderBarrier, Measured, "Refuses what the removal of a machine would, and lists the volumes that it would give up.",
+            |call| Box::pin(machines::preview_removal(call.api, call.request, call.id))).returns::<api::MachineRemoval>().query(&[
+                Field("machineIsOff", Flag, "As for the removal, like the other parameters."),
+                Field("wipe", Flag, "Gives up the volumes that cannot move, and have no other copy and no backup."),
+                START_EMPTY,
+                Field("force", Flag, "Goes on although the other machines lack memory."),
+                Field("keep", Flag, "Only moves its work."),
+                Field("by", Text, "The SSH address of the machine that replaces it."),
             ]),
     ]),
     Route::new(Agents, "/v1/forecast", always(View, Cluster), &[
@@ -125,7 +143,7 @@ pub(super) static ROUTES: &[Route] = &[
             .query(&[EMBED_TASKS, STALE]).returns::<api::OneAgent>(),
         change("DELETE", Barrier, Measured, &[], "Forgets an agent that does not come back. Its tasks are replaced.",
             |call| Box::pin(agents::forget(call.api, call.request, call.id))).with_status(204)
-            .query(&[Field("wipe", Flag, "Forgets it also if apps or jobs have data in persistent volumes there.")]),
+            .query(&[Field("wipe", Flag, "Forgets it also if apps or jobs have data in persistent volumes there."), START_EMPTY]),
     ]),
     Route::new(Agents, "/v2/agents/{agentId}/cordon", OF_SCHEDULING, &[
         change("POST", Log, Measured, &[], "Places no new tasks on an agent.",
@@ -146,7 +164,7 @@ pub(super) static ROUTES: &[Route] = &[
             .returns::<api::OneAgent>(),
     ]),
     Route::new(Agents, "/v2/agents/{agentId}/off", OF_SCHEDULING, &[
-        change("POST", Barrier, Measured, &[], "Replaces the tasks of an agent at once, because its machine is off.",
+        change("POST", Barrier, Waiting, &[], "Replaces the tasks of an agent at once, because its machine is off.",
             |call| Box::pin(agents::give_up_tasks(call.api, call.request, call.id))).returns::<api::OneAgent>(),
     ]),
     Route::new(Agents, "/v2/agents/{agentId}/revoke", ADMINISTRATORS, &[

@@ -104,7 +104,7 @@ pub(super) static ROUTES: &[Route] = &[
             .query(&[Field("for", Text, "The volume's owner, or a group that contains it. Later volumes there get no mirror.")]),
     ]),
     Route::new(Volumes, "/v1/volumes/{taskId}/failover", OF_TASK, &[
-        change("POST", Barrier, Measured, &[], "Begins to go on with the mirror, without the writes since its last snapshot.",
+        change("POST", Barrier, Waiting, &[], "Begins to go on with the mirror, without the writes since its last snapshot.",
             |call| Box::pin(mirrors::fail_over(call.api, call.request, call.id))).with_status(202).returns::<api::VolumeInfo>()
             .query(&[
                 Field("machineIsOff", Flag, "Vouches that no task runs on the silent machine. Tasks without a lease need this."),

@@ -174,6 +174,7 @@ impl ApplyContext<'_> {
         self.state.root_version = version;
         self.emit(Event::GroupChanged { id: event_group, version });
         deployment.releases = self.state.releases_of(&deployment);
+        deployment.down_members = self.state.down_members_of(&deployment);
         self.start_deployment(deployment);
         Outcome::Deployed { id, version }
     }
@@ -451,6 +452,7 @@ pub(in crate::apply) fn prepare_deploy(
     deploy.kill.retain(|task| state.tasks.contains_key(task));
     let Deploy { id, kill, remove: removed, .. } = deploy;
     let deployment = Deployment {
+        down_members: Arc::default(),
         id,
         version,
         steps,

@@ -7,13 +7,14 @@ use base::ids::{AgentId, TaskId};
 use imbl::{OrdMap, OrdSet};
 use mutants::Mutant;
 use spec::primitives::resources::Resources;
+use spec::task::volumes::VolumeKey;
 use spec::wire::AgentInfo;
 
 use crate::apply::ApplyContext;
 use crate::apply::tasks::task_endings::Ending;
 use crate::model::{
-    Agent, Condition, Event, Goal, Outcome, Presence, RefusalReason, Scheduling, SchedulingChange, Task,
-    TrustRefusal,
+    Agent, Condition, EmptyStart, Event, Goal, Outcome, Presence, RefusalReason, Scheduling,
+    SchedulingChange, Task, TrustRefusal, VolumeRefusal,
 };
 
 impl Agent {
@@ -83,6 +84,7 @@ impl ApplyContext<'_> {
         let known = id.and_then(|id| self.state.agents.get(id)).cloned();
         let agent = match known {
             Some(known) => {
+                self.unmark_off(&known.id);
                 self.state.count_capacity(&known, false);
                 self.state.update_task_counts(&known.id, &known.info, info);
                 Agent {
@@ -214,13 +216,28 @@ impl ApplyContext<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Forgets an agent that is gone. Instances whose volumes it had start anew on other agents.
-    pub(in crate::apply) fn forget_agent(&mut self, id: &AgentId) -> Result<Outcome, RefusalReason> {
+    /// Forgets an agent that is gone. Instances whose volumes it had start anew on other agents. Volumes with a mirror or a backup
+    /// have to be named in `start_empty`.
+    pub(in crate::apply) fn forget_agent(
+        &mut self,
+        id: &AgentId,
+        start_empty: &[VolumeKey],
+    ) -> Result<Outcome, RefusalReason> {
         let agent = self.agent_mut(id)?;
         if agent.presence == Presence::NotLost || !agent.tasks.is_empty() {
             return Err(RefusalReason::AgentBusy(id.clone()));
         }
         let ip = agent.info.ip;
+        if self.state.feature_level().since_0_7() {
+            for (key, claim) in self.state.volumes.iter().filter(|(_, claim)| claim.agent == *id) {
+                let verdict = self.state.empty_start(claim, false, |_| false);
+                if matches!(verdict, EmptyStart::Needless(_)) && !start_empty.contains(key) {
+                    return Err(VolumeRefusal::WouldStartEmpty(claim.path()).into());
+                }
+            }
+        }
+
+        self.unmark_off(id);
         self.forget_volumes_of(id);
         self.state.agents.remove(id);
         self.forget_machine(ip);

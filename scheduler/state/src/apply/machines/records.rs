@@ -2,8 +2,10 @@
 
 use std::net::IpAddr;
 
+use base::ids::AgentId;
+
 use crate::apply::ApplyContext;
-use crate::model::{MachineCommand, MachineRecord, MachineWork, Outcome};
+use crate::model::{MachineCommand, MachineRecord, MachineWork, Outcome, Presence};
 
 impl ApplyContext<'_> {
     pub(in crate::apply) fn apply_machine_command(&mut self, command: MachineCommand) -> Outcome {
@@ -20,8 +22,26 @@ impl ApplyContext<'_> {
             MachineCommand::Estimate(estimates) => {
                 estimates.into_iter().for_each(|(app, mib)| state.set_estimate(app, mib));
             }
+            MachineCommand::MarkOff(id) => {
+                // It may have connected since the person asked.
+                if let Some(agent) = state.agents.get(&id).filter(|agent| agent.presence == Presence::Lost) {
+                    state.machines.records.entry(agent.info.ip).or_default().off_agents.insert(id);
+                }
+            }
+            MachineCommand::Forget { agent, start_empty } => {
+                return self.forget_agent(&agent, &start_empty).unwrap_or_else(Outcome::Refused);
+            }
         }
         Outcome::Done
+    }
+
+    /// Takes back what a person has said of an agent, because it has connected or is forgotten.
+    pub(in crate::apply) fn unmark_off(&mut self, id: &AgentId) {
+        if let Some(agent) = self.state.agents.get(id)
+            && let Some(record) = self.state.machines.records.get_mut(&agent.info.ip)
+        {
+            record.off_agents.remove(id);
+        }
     }
 
     /// Ends the work on a machine.
@@ -34,6 +54,9 @@ impl ApplyContext<'_> {
     /// Ends the work on a machine that has lost an agent or a master, and forgets it if that was its last one. A machine that a
     /// person has removed is remembered, since it may boot again.
     pub(in crate::apply) fn forget_machine(&mut self, ip: IpAddr) {
+        if let Some(record) = self.state.machines.records.get_mut(&ip) {
+            record.has_lost_master = false;
+        }
         if self.state.has_machine(ip) {
             return self.settle_machine(ip);
         }
@@ -44,7 +67,10 @@ impl ApplyContext<'_> {
             ..
         }) = records.remove(&ip)
         {
-            records.insert(ip, MachineRecord { ssh, replaces: None, unfinished: Some(MachineWork::Removal) });
+            records.insert(
+                ip,
+                MachineRecord { ssh, unfinished: Some(MachineWork::Removal), ..MachineRecord::default() },
+            );
         }
     }
 

@@ -77,7 +77,7 @@ impl ApplyContext<'_> {
         for agent in has(key) {
             self.mark_agent_lost(&agent.id)?;
             if self.state.owners_of_data_on(&agent.id).is_empty() {
-                let _refused_while_it_has_tasks = self.forget_agent(&agent.id);
+                let _refused_while_it_has_tasks = self.forget_agent(&agent.id, &[]);
             }
         }
         Ok(Outcome::Done)

@@ -87,7 +87,14 @@ impl ApplyContext<'_> {
         task.app.primary_check.as_ref()?;
         let passes =
             report.readiness.iter().any(|result| result.name == PrimaryCheck::RESULT && result.ready);
-        let rare = task.rare.clone().with_primary_term(self.state.primary_term_after(task, passes));
+        let mut rare = task.rare.clone().with_primary_term(self.state.primary_term_after(task, passes));
+        if self.state.feature_level().since_0_7() {
+            let failed = report.readiness.iter().find(|result| result.name == PrimaryCheck::FAILURE);
+            let reason = failed
+                .and_then(|result| result.last_response.as_ref())
+                .map(|response| truncated(&response.2));
+            rare = rare.with_primary_failure(reason);
+        }
         Some(self.state.update_task(&task.id, |task| task.rare = rare)?.1)
     }
 
@@ -168,7 +175,9 @@ fn update_reported_task(
     let is_starting = has_progress && task.condition < Condition::Running;
     let progress = if is_starting { truncated(&report.message) } else { String::new() };
     task.progress = progress.as_str().into();
-    if let Some(image) = report.image.as_ref().filter(|_| level.since_0_4()) {
+    if level.since_0_4()
+        && let Some(image) = &report.image
+    {
         // A pause counts also where the image's own check doesn't.
         let is_pause =
             |health: &ImageHealth| level.since_0_7() && health.failure() == Some(agent_text::PAUSED);

@@ -7,9 +7,11 @@ use base::cold::ColdCollect;
 use base::time::Timestamp;
 use mutants::Mutant;
 use spec::backups::{BackupSubject, RECENT_SECONDS, has_shrunk};
+use spec::task::volumes::VolumeKey;
 
 use crate::apply::ApplyContext;
 use crate::apply::tasks::reports::truncated;
+use crate::limits::REMOVED_BACKUP_NAMES_MAX;
 use crate::model::{BackupCommand, BackupRecord, BackupResult, Backups, Outcome};
 
 /// Least time between scheduled checks, whose downloads cost money. Below a day, so that each daily round has one.
@@ -37,6 +39,13 @@ impl ApplyContext<'_> {
             }
             BackupCommand::BeginRound => {
                 let existing: BTreeSet<_> = self.state.backup_subjects().cold_collect();
+                if self.state.feature_level().since_0_7() {
+                    backups.remember_removed(|key| !self.state.volumes.contains_key(key));
+                    if backups.is_round_late(now) {
+                        backups.late_round_at = Some(now);
+                    }
+                }
+
                 let mut subjects: BTreeSet<_> = self.state.scheduled_backup_subjects().cold_collect();
                 backups.records = backups
                     .records
@@ -75,6 +84,15 @@ impl ApplyContext<'_> {
                 }
             }
             BackupCommand::SetRecovery(recovery) => backups.recovery = *recovery,
+            BackupCommand::NoteMisdated { ahead_millis } => backups.misdated = Some((now, ahead_millis)),
+            BackupCommand::Inherit { volume, at, bytes } => {
+                let record = backups.records.entry(BackupSubject::Volume(volume)).or_default();
+                if record.succeeded_at.is_none() {
+                    record.succeeded_at = Some(at.min(now));
+                    record.attempted_at = now;
+                    record.bytes = bytes;
+                }
+            }
         }
         self.state.backups = Some(Arc::new(backups));
         Outcome::Done
@@ -93,6 +111,45 @@ impl BackupRecord {
 }
 
 impl Backups {
+    /// Keeps the names of removed volumes that have backups, whose records are about to go.
+    fn remember_removed(&mut self, is_removed: impl Fn(&VolumeKey) -> bool) {
+        for (subject, record) in &self.records {
+            if let BackupSubject::Volume(key) = subject
+                && let Some(at) = record.succeeded_at
+                && is_removed(key)
+            {
+                let latest = self.of_removed.entry(subject.name().to_owned()).or_insert(at);
+                *latest = at.max(*latest);
+            }
+        }
+
+        while self.of_removed.len() > REMOVED_BACKUP_NAMES_MAX {
+            let oldest = self.of_removed.iter().min_by_key(|(_, at)| **at).map(|(name, _)| name.clone());
+            self.of_removed.remove(&oldest.unwrap_or_default());
+        }
+    }
+
+    /// Follows a repair that sets the cluster's time back from `from` to `to`.
+    pub(in crate::apply) fn set_time_back(&mut self, from: Timestamp, to: Timestamp) {
+        let gap = from.millis_since(to);
+        let mut has_misdated = false;
+        for (subject, mut record) in self.records.clone() {
+            if let Some(at) = record.succeeded_at.filter(|at| *at > to) {
+                // It keeps its age.
+                record.succeeded_at = Some(Timestamp::from_millis(at.millis().saturating_sub(gap)));
+                self.records.insert(subject, record);
+                has_misdated = true;
+            }
+        }
+
+        self.late_round_at.take_if(|at| *at > to);
+        if has_misdated && !self.is_rehearsal {
+            self.time_repaired_at = Some(to);
+            // The leader corrects the dates in the repository before this step.
+            self.request([BackupSubject::Cluster]);
+        }
+    }
+
     fn request(&mut self, subjects: impl IntoIterator<Item = BackupSubject>) {
         for subject in subjects {
             let record = self.records.entry(subject).or_default();

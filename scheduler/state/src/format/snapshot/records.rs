@@ -392,6 +392,8 @@ pub(super) struct TaskRecord {
     pub(super) restarts: Option<spec::wire::TaskRestarts>,
     #[serde(skip)]
     pub(super) primary_term: Option<crate::model::apps::primary::PrimaryTerm>,
+    #[serde(skip)]
+    pub(super) primary_failure: Option<String>,
 }
 
 base::tagged_fields!(TaskRecord {
@@ -423,6 +425,7 @@ base::tagged_fields!(TaskRecord {
     30 original_staged_at = None;
     40 restarts = None;
     41 primary_term = None;
+    42 primary_failure = None;
 });
 
 /// A run. A job may have a thousand runs, and nearly all have the same definition.
@@ -474,6 +477,8 @@ pub(super) struct DeploymentRecord {
     pub(super) containers: [Option<String>; 2],
     #[serde(skip)]
     pub(super) pods: Vec<AppId>,
+    #[serde(skip)]
+    pub(super) down_members: Vec<AppId>,
 }
 
 base::tagged_fields!(DeploymentRecord {
@@ -491,6 +496,7 @@ base::tagged_fields!(DeploymentRecord {
     12 faults = [None; 2];
     13 containers = [None, None];
     14 pods = Vec::new();
+    15 down_members = Vec::new();
 });
 
 /// The definition of an app before a deployment.
@@ -813,6 +819,7 @@ impl TaskRecord {
             original_staged_at: task.rare.original_staged_at(),
             restarts: task.restarts().cloned(),
             primary_term: task.rare.primary_term(),
+            primary_failure: task.primary_failure().map(str::to_owned),
             memory_kills: task.memory_kills,
             devices: task.devices.to_vec(),
             image_check: if format.since_0_4() { task.image_check } else { ImageCheck::NotAwaited },
@@ -872,6 +879,7 @@ impl DeploymentRecord {
             faults: failures.map(|failure| failure?.reported_fault),
             containers: failures.map(|failure| failure?.container.clone()),
             pods: deployment.pods.to_vec(),
+            down_members: deployment.down_members.to_vec(),
         }
     }
 }

@@ -366,6 +366,7 @@ fn task(state: &State, record: TaskRecord) -> Result<Task, SnapshotError> {
         rare: RareFields::new(claim.and_then(|claim| claim.job_key.clone()), record.containers.into())
             .with_restarts(record.restarts)
             .with_primary_term(record.primary_term)
+            .with_primary_failure(record.primary_failure)
             .with_original_staged_at(record.original_staged_at),
         agent: agent.id.clone(),
         is_migrating: false,
@@ -457,5 +458,6 @@ fn deployment(state: &State, record: DeploymentRecord) -> Result<Deployment, Sna
         }),
         after: record.after.into(),
         pods: record.pods.into(),
+        down_members: record.down_members.into(),
     })
 }

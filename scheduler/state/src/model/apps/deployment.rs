@@ -46,6 +46,8 @@ pub struct Deployment {
     pub after: Arc<[DeploymentId]>,
     /// The pods among its apps, in order of their ids.
     pub pods: Arc<[AppId]>,
+    /// Its apps with members of which none served when it began. These are replaced all at once.
+    pub down_members: Arc<[AppId]>,
 }
 
 /// Actions that are carried out at the same time.
@@ -111,6 +113,7 @@ impl Deployment {
             groups: GroupOriginals::default(),
             kill: Arc::default(),
             pods: self.pods.iter().filter(|pod| is_included(pod)).cloned().collect(),
+            down_members: self.down_members.iter().filter(|app| is_included(app)).cloned().collect(),
             releases: self.releases.iter().filter(|release| is_included(&release.app)).cloned().collect(),
             failure: failure.filter(|failure| failure.task.app().is_some_and(&is_included)).cloned(),
             ..self.clone()

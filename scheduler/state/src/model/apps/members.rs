@@ -6,7 +6,7 @@ use base::ids::{AppId, TaskId};
 use mutants::Mutant;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{State, Task, VolumeClaim};
+use crate::model::{ActionKind, AppEntry, Deployment, State, Task, VolumeClaim};
 
 /// How many members of an app serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -69,6 +69,48 @@ impl State {
         self.is_of_member(claim) && claim.task.app().and_then(others).is_some_and(Majority::holds)
     }
 
+    /// Returns the apps of a new deployment that have members, none of which serves.
+    pub(crate) fn down_members_of(&self, deployment: &Deployment) -> Arc<[AppId]> {
+        if !self.feature_level().since_0_7() {
+            return Arc::default();
+        }
+        let restarted = deployment.actions().filter(|action| action.kind == ActionKind::RestartApplication);
+        let is_down =
+            |app: &&AppId| self.majority_of(app, |_| false).is_some_and(|majority| majority.serving == 0);
+        let down = Vec::from_iter(restarted.map(|action| &action.app).filter(is_down).cloned());
+        if down.is_empty() { Arc::default() } else { down.into() }
+    }
+
+    /// Whether no member of an app served when its update began. Members may be healthy only within a quorum, so such an update has to
+    /// reach all of them at once. Any other goes on only while its new members are well.
+    pub fn was_down_before(&self, deployment: &Deployment, app: &AppId) -> bool {
+        if self.feature_level().since_0_7() {
+            deployment.down_members.contains(app)
+        } else {
+            deployment.release(app).is_none()
+        }
+    }
+
+    /// Whether the update of an app waits for a new member to prove itself. Others that end meanwhile start again as they were.
+    pub(crate) fn awaits_new_member(&self, entry: &AppEntry, deployment: &Deployment) -> bool {
+        let app = &entry.app;
+        let is_unproven = |task: &&Arc<Task>| task.is_current(app) && !task.is_available();
+        app.members
+            && self.feature_level().since_0_7()
+            && !self.was_down_before(deployment, &app.id)
+            && entry.differs_from_stable()
+            && entry.stable_definition().is_some_and(|stable| stable.instances == app.instances)
+            && self.unsettled_tasks(&app.id).iter().any(is_unproven)
+    }
+
+    /// Returns the name of the member with this claim, such as `db-1`.
+    pub fn member_name(&self, claim: &VolumeClaim) -> Option<String> {
+        if !self.is_of_member(claim) {
+            return None;
+        }
+        Some(name_of_member(claim.task.app()?, claim.index))
+    }
+
     fn is_serving_member(&self, task: &Task) -> bool {
         let index = task.identity.as_ref().map(|identity| identity.index);
         let is_wanted = self.app_of(&task.id).is_some_and(|entry| index < Some(entry.app.instances));
@@ -76,4 +118,18 @@ impl State {
             && self.is_heard(task)
             && (task.is_serving() || mutants::is_enabled(Mutant::CountStoppingMembers))
     }
+}
+
+impl Task {
+    /// Returns its name, such as `db-1`, if it is a member.
+    pub fn member_name(&self) -> Option<String> {
+        if !self.app.members {
+            return None;
+        }
+        Some(name_of_member(&self.app.id, self.identity.as_ref()?.index))
+    }
+}
+
+fn name_of_member(app: &AppId, index: u32) -> String {
+    format!("{}-{}", app.as_str().rsplit('/').next().unwrap_or_default(), index + 1)
 }

@@ -36,6 +36,12 @@ impl State {
         Some(task.passes_primary_check() && (is_chosen() || mutants::is_enabled(Mutant::TwoPrimaries)))
     }
 
+    /// Returns why a task fails its `primaryCheck`, if no other one passes it. Otherwise that only makes it a standby.
+    pub fn why_not_primary<'a>(&self, task: &'a Task) -> Option<&'a str> {
+        let failure = task.primary_failure()?;
+        self.primary_of(&task.app.id).is_none().then_some(failure)
+    }
+
     /// Whether another task has taken over from this one. A primary that only fails a check keeps its connections.
     pub(crate) fn is_deposed(&self, task: &Task) -> bool {
         let holder = || self.primary_of(&task.app.id).or_else(|| self.latest_primary(&task.app.id));
@@ -65,6 +71,11 @@ impl State {
 }
 
 impl Task {
+    /// Returns why its `primaryCheck` fails, in the words of its agent. That of a standby always does.
+    pub fn primary_failure(&self) -> Option<&str> {
+        self.rare.primary_failure()
+    }
+
     fn primary_number(&self) -> Option<u64> {
         Some(self.rare.primary_term()?.number)
     }

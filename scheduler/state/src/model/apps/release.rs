@@ -7,7 +7,7 @@
 //! and agents were told to end every old one, the deployment when these have ended.
 //!
 //! While no tasks of an app may be replaced, missing ones are started from the stable definition, the latest one that was fully
-//! deployed. That is so while the deployment is stopped, waits for a promotion, or changes other apps first.
+//! deployed. That is so while the deployment is stopped, waits for a promotion or for a new member, or changes other apps first.
 
 use std::sync::Arc;
 
@@ -155,7 +155,9 @@ impl State {
     fn stable_in_use(&self, entry: &AppEntry) -> Option<Arc<App>> {
         let is_in_use = match self.phase(&entry.app.id) {
             AppPhase::Maintained => false,
-            AppPhase::Changing(_, deployment) => deployment.has_canaries(&entry.app.id),
+            AppPhase::Changing(_, deployment) => {
+                deployment.has_canaries(&entry.app.id) || self.awaits_new_member(entry, deployment)
+            }
             AppPhase::Paused(_) => true,
         };
         if is_in_use { entry.stable_definition().cloned() } else { None }

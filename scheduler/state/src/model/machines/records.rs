@@ -1,6 +1,7 @@
 //! What the state knows of machines besides their agents and masters: how SSH reaches them, what work on them is unfinished, and
 //! which of them visitors are sent to. A machine is known by its address in the cluster.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -20,12 +21,18 @@ pub struct MachineRecord {
     pub replaces: Option<String>,
     /// Why its agent is drained.
     pub unfinished: Option<MachineWork>,
+    /// Its agents of which a person has said that they are off, until they connect again.
+    pub off_agents: BTreeSet<AgentId>,
+    /// Whether it had a master until `masters recover` went on without that.
+    pub has_lost_master: bool,
 }
 
 base::tagged_fields!(MachineRecord {
     1 ssh = None;
     2 replaces = None;
     3 unfinished = None;
+    4 off_agents = BTreeSet::new();
+    5 has_lost_master = false;
 });
 base::serde_as_tagged_fields!(MachineRecord);
 
@@ -57,6 +64,10 @@ pub enum MachineCommand {
     OpenDoors(Vec<AgentId>),
     /// Sets or removes the estimates of apps, in MiB.
     Estimate(Vec<(AppId, Option<u64>)>),
+    /// Records that a person has switched off the machine of a lost agent.
+    MarkOff(AgentId),
+    /// Forgets an agent, and has these volumes start empty although they have a mirror or a backup.
+    Forget { agent: AgentId, start_empty: Vec<spec::task::volumes::VolumeKey> },
 }
 
 impl State {
@@ -64,6 +75,30 @@ impl State {
     pub(crate) fn has_machine(&self, ip: IpAddr) -> bool {
         self.masters.values().any(|master| master.info.rpc.ip() == ip)
             || self.agents.values().any(|agent| agent.info.ip == ip)
+    }
+
+    /// Whether a person has said that the machine of an agent is off, and it has not been heard since.
+    pub fn is_known_off(&self, id: &AgentId) -> bool {
+        let record = self.agents.get(id).and_then(|agent| self.machines.records.get(&agent.info.ip));
+        record.is_some_and(|record| record.off_agents.contains(id))
+    }
+
+    /// Whether `masters recover` has taken the master of the machine with this address, and it has got no new one.
+    pub fn has_lost_master(&self, ip: IpAddr) -> bool {
+        self.machines.records.get(&ip).is_some_and(|record| record.has_lost_master)
+            && self.masters.values().all(|master| master.info.rpc.ip() != ip)
+    }
+
+    /// Notes that the machines with these addresses had masters, so that their successors get some.
+    pub fn note_lost_masters(&mut self, ips: impl IntoIterator<Item = IpAddr>) {
+        if !self.feature_level().since_0_7() {
+            return;
+        }
+        for ip in ips {
+            if self.has_machine(ip) {
+                self.machines.records.entry(ip).or_default().has_lost_master = true;
+            }
+        }
     }
 
     /// Returns why an agent is drained, if a reboot, a removal or a replacement has done that.

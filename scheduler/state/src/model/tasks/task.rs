@@ -117,6 +117,8 @@ struct RareValues {
     /// What `staged_at` was before the cluster's time was set back.
     original_staged_at: Option<Timestamp>,
     primary_term: Option<PrimaryTerm>,
+    /// Why its `primaryCheck` fails.
+    primary_failure: Option<String>,
 }
 
 impl RareFields {
@@ -140,6 +142,18 @@ impl RareFields {
             Arc::make_mut(self.0.get_or_insert_default()).primary_term = term;
         }
         self
+    }
+
+    pub(crate) fn primary_failure(&self) -> Option<&str> {
+        self.0.as_ref()?.primary_failure.as_deref()
+    }
+
+    /// Sets why the primary check fails, or that it does not.
+    pub(crate) fn with_primary_failure(mut self, failure: Option<String>) -> Self {
+        if failure.as_deref() != self.primary_failure() {
+            Arc::make_mut(self.0.get_or_insert_default()).primary_failure = failure;
+        }
+        if self.0.as_deref() == Some(&RareValues::default()) { Self::default() } else { self }
     }
 
     /// Adds the restarts in place, if there were any.

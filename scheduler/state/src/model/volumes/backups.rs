@@ -25,6 +25,14 @@ pub struct Backups {
     pub recovery: BackupRecovery,
     /// Whether the cluster is a copy of one that may still run. It only reads the repository.
     pub is_rehearsal: bool,
+    /// When a round last began more than a day late, as it does after a jump of the clock.
+    pub late_round_at: Option<Timestamp>,
+    /// When the cluster's time was last set back, if backups had been made meanwhile.
+    pub time_repaired_at: Option<Timestamp>,
+    /// When backups from the future were last found, and by how many milliseconds the latest was ahead.
+    pub misdated: Option<(Timestamp, u64)>,
+    /// The time of the last backup of each volume that is gone, by the id of the shared volume, the app or the job.
+    pub of_removed: OrdMap<String, Timestamp>,
 }
 
 base::tagged_fields!(Backups {
@@ -34,6 +42,10 @@ base::tagged_fields!(Backups {
     4 reads_all = false;
     5 recovery = BackupRecovery::default();
     6 is_rehearsal = false;
+    7 late_round_at = None;
+    8 time_repaired_at = None;
+    9 misdated = None;
+    10 of_removed via stored_map = OrdMap::new();
 });
 
 /// What `clusterctl backups enable` sets.
@@ -133,6 +145,10 @@ pub enum BackupCommand {
     Finish { repository: String, subject: BackupSubject, served: u32, result: BackupResult },
     /// Records the progress of a restore.
     SetRecovery(Box<BackupRecovery>),
+    /// Records that the repository had backups which were dated up to so far in the future.
+    NoteMisdated { ahead_millis: u64 },
+    /// Records that a volume without a backup of its own was filled from that of an earlier one with its name.
+    Inherit { volume: spec::task::volumes::VolumeKey, at: Timestamp, bytes: u64 },
 }
 
 /// How an attempt has ended.

@@ -35,6 +35,8 @@ pub struct Mirror {
     pub lost_period: Option<[Timestamp; 2]>,
     /// What an app had asked for until it was rolled back. It holds until an app asks again, or a person ends the mirror.
     pub kept_policy: Option<MirrorPolicy>,
+    /// Whether `latest` is from before a recovery of the masters, which may have forgotten a failover to it.
+    pub is_doubted: bool,
 }
 
 base::tagged_fields!(Mirror {
@@ -45,6 +47,7 @@ base::tagged_fields!(Mirror {
     5 stray_since = None;
     6 lost_period = None;
     7 kept_policy = None;
+    8 is_doubted = false;
 });
 base::serde_as_tagged_fields!(Mirror);
 
@@ -120,6 +123,8 @@ pub enum MirrorRefusal {
     TooOld(u32),
     #[error("An earlier switch to the mirror has failed")]
     Attempted,
+    #[error("The masters were recovered since the last snapshot")]
+    Doubted,
     #[error(
         "{0} groups and volumes have a setting for their mirrors already. One for a group that contains them replaces theirs"
     )]
@@ -158,13 +163,14 @@ impl VolumeClaim {
     pub(crate) fn change_mirror(&mut self, now: Timestamp, change: impl FnOnce(&mut Mirror)) {
         let before = self.copies.mirror.clone();
         change(&mut self.copies.mirror);
-        let mirror = &self.copies.mirror;
+        let mirror = &mut self.copies.mirror;
+        mirror.is_doubted &= mirror.complete_copy() == before.complete_copy();
         let left = before.copies().filter(|copy| mirror.copies().all(|kept| kept != *copy));
         let former = &mut self.copies.former;
         former.extend(left.map(|copy| FormerCopy {
             copy: copy.clone(),
             left_at: before.latest.as_ref().map_or(now, |latest| latest.taken_at),
-            is_replaced: mirror.failure.is_none(),
+            is_replaced: mirror.failure.is_none() && !before.is_doubted,
         }));
         former.drain(..former.len().saturating_sub(FORMER_VOLUME_COPIES_MAX));
     }

@@ -15,6 +15,7 @@
 //! Claims are what is stored. Decisions about data read them as a [`Volume`](volume::Volume), with its [`replicas`].
 
 pub(super) mod backups;
+pub(super) mod empty_start;
 pub(super) mod mirrors;
 pub(super) mod replicas;
 mod shared;
@@ -243,6 +244,25 @@ impl State {
             claim.leave_mirror(self.now);
             claim.copies.former.clear();
             self.volumes.insert(claim.key(), Arc::new(claim));
+        }
+    }
+
+    /// Like [`Self::doubt_volumes`], for a state that lacks at most its last entries. Its mirrors stay usable for a failover, since
+    /// their volumes may have been lost with the other masters. They get no further snapshot, as tasks may have written to them.
+    pub fn doubt_last_entries(&mut self) {
+        let before = self.volumes.clone();
+        self.doubt_volumes();
+        if !self.feature_level().since_0_7() {
+            return;
+        }
+
+        for (key, claim) in before.iter().filter(|(_, claim)| claim.copies.mirror.latest.is_some()) {
+            if let Some(mirror) =
+                self.volumes.get_mut(key).map(|claim| &mut Arc::make_mut(claim).copies.mirror)
+            {
+                mirror.latest.clone_from(&claim.copies.mirror.latest);
+                mirror.is_doubted = true;
+            }
         }
     }
 

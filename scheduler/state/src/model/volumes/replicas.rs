@@ -70,7 +70,7 @@ impl VolumeClaim {
             );
         }
         if let Some(latest) = &copies.mirror.latest {
-            add(ReplicaRole::Mirror, &latest.copy, Some(latest.taken_at), true);
+            add(ReplicaRole::Mirror, &latest.copy, Some(latest.taken_at), !copies.mirror.is_doubted);
         }
         if let Some(target) = &copies.mirror.target {
             add(ReplicaRole::Incoming, target, None, true);

@@ -240,6 +240,13 @@ pub enum VolumeRefusal {
     DoesNotFit { host: String, reason: Reason },
     #[error(transparent)]
     Mirror(#[from] MirrorRefusal),
+    #[error("{0} has a mirror or a backup, and would start empty without this agent")]
+    WouldStartEmpty(String),
+    #[error(
+        "{0} is lost, and its task may still write to the volume there. Switch that machine off, run `clusterctl agents off {0}`, \
+         and repeat this"
+    )]
+    MayBeOn(String),
 }
 
 impl VolumeClaim {
@@ -362,6 +369,11 @@ impl State {
             }
         } else if !self.gives_up_task(claim, transfer) {
             self.agent_not_lost(&claim.agent)?;
+        } else if transfer.kind == VolumeTransferKind::Revert
+            && self.feature_level().since_0_7()
+            && !self.is_known_off(&claim.agent)
+        {
+            return Err(VolumeRefusal::MayBeOn(self.host_of(&claim.agent)));
         }
         if transfer.kind.reads_data() {
             check_version(self.agent_not_lost(&claim.agent)?)?;

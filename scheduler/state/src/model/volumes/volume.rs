@@ -260,6 +260,9 @@ impl Volume<'_> {
         if now > snapshot.taken_at.plus_seconds(u64::from(policy.max_age_seconds)) {
             return Err(MirrorRefusal::TooOld(policy.max_age_seconds).into());
         }
+        if self.mirrors().any(|mirror| mirror.is_doubted) {
+            return Err(MirrorRefusal::Doubted.into());
+        }
         if self.mirrors().any(|mirror| mirror.target.is_none()) {
             return Err(MirrorRefusal::Attempted.into());
         }

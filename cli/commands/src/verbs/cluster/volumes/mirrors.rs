@@ -156,5 +156,7 @@ pub(super) async fn fail_over(
     ensure!(args.yes || confirm("Fail over? [y/N]").await?, "nothing was changed");
     let path =
         format!("{}/failover?machineIsOff={}&force={}", path_of(&volume), args.machine_is_off, args.force);
-    finish(master, output, &volume, master.call(Method::POST, &path, None).await?, args.detach).await
+    finish(master, output, &volume, master.call(Method::POST, &path, None).await?, args.detach).await?;
+    crate::shared::recovery::print_next_step(master).await;
+    Ok(())
 }

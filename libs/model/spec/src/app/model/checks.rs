@@ -48,6 +48,8 @@ pub struct PrimaryCheck {
 impl PrimaryCheck {
     /// The name under which its result is among those of a task's readiness checks.
     pub const RESULT: &str = "gantry:primary";
+    /// The name of the result that has the reason, as the body of its response, while the check fails.
+    pub const FAILURE: &str = "gantry:not-primary";
     /// The default interval, which adds to each failover.
     pub const INTERVAL_SECONDS: u32 = 1;
     /// The default timeout. One failure counts, so it leaves room for a busy machine.
