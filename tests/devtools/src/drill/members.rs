@@ -16,7 +16,8 @@ use anyhow::{Context, ensure};
 use harness::cargo::{self, output_of};
 use harness::{debian, python};
 
-use super::laptop::{Laptop, now, pause};
+use super::laptop::{Laptop, items, now, pause};
+use super::recovery;
 
 /// What the Dockerfiles of the examples install.
 const PACKAGES: &str = "apt,curl,etcd-client,etcd-server,postgresql-17,python3-click,python3-dateutil,python3-etcd,python3-pip,\
@@ -89,6 +90,7 @@ impl Shop<'_> {
     fn play(&self, cuts: usize, rng: &mut fastrand::Rng) -> anyhow::Result<()> {
         let laptop = self.laptop;
         self.recover()?;
+        self.bad_day()?;
         self.cut_often(cuts / 2, USUAL_WAIT, rng)?;
         self.plan("members update")?;
         self.cut_often(cuts - cuts / 2, QUICK_WAIT, rng)?;
@@ -96,7 +98,7 @@ impl Shop<'_> {
 
         let dead = self.primary()?;
         self.cut(&format!("machine {dead} off"))?;
-        laptop.act_patiently(&format!("members replace {dead} m4"))?;
+        laptop.act_patiently(&format!("members replace {dead}"))?;
         println!("after `machines replace`: three members, with all {} orders", self.recover()?);
 
         let saved = self.orders.lock().unwrap().clone();
@@ -112,6 +114,34 @@ impl Shop<'_> {
         }
         laptop.act_patiently("members redis")?;
         println!("Redis has failed over; the database has all {} orders", self.recover()?);
+        Ok(())
+    }
+
+    /// What a second failure, or a mistake, does to members.
+    fn bad_day(&self) -> anyhow::Result<()> {
+        let laptop = self.laptop;
+        let full = self.primary()?;
+        self.watch(&format!("members fill {full}"), USUAL_WAIT)?;
+
+        self.watch("members wrong-password", QUICK_WAIT)?;
+        laptop.act_patiently("members set-password")?;
+        println!("after a change of the password: three members, with all {} orders", self.recover()?);
+
+        for survivor in ["primary", "standby"] {
+            laptop.act(&format!("members leave-only {survivor}"))?;
+            recovery::follow(laptop, "members rent")?;
+            let orders = self.recover()?;
+            ensure!(
+                items(&laptop.json("masters")["masters"]).count() == 3,
+                "the steps end before there are three masters"
+            );
+            println!(
+                "after the loss of all but a {survivor}: three masters and three members, with all {orders} orders"
+            );
+        }
+
+        laptop.act_patiently("members jump")?;
+        println!("after a clock that was ahead: the latest dump, and all {} orders", self.recover()?);
         Ok(())
     }
 
@@ -148,8 +178,12 @@ impl Shop<'_> {
         Ok(patiently(|| self.next_commit(DOOR, cut_at))? - began)
     }
 
-    /// Runs planned work, and judges the longest time between two commits through the front door.
     fn plan(&self, command: &str) -> anyhow::Result<()> {
+        self.watch(command, QUICK_WAIT)
+    }
+
+    /// Runs a command, and judges the longest time between two commits through the front door.
+    fn watch(&self, command: &str, limit: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         self.laptop.act_patiently(command)?;
         self.recover()?;
@@ -158,7 +192,7 @@ impl Shop<'_> {
             orders.iter().filter(|order| order.id.starts_with(DOOR)).map(|order| order.committed),
         );
         let longest = times.windows(2).filter(|pair| pair[1] > began).map(|pair| pair[1] - pair[0]).max();
-        self.judge(command, longest.context("no order was committed")?, QUICK_WAIT)
+        self.judge(command, longest.context("no order was committed")?, limit)
     }
 
     fn judge(&self, step: &str, wait: Duration, limit: Duration) -> anyhow::Result<()> {

@@ -8,6 +8,7 @@ mod laptop;
 mod members;
 mod operator;
 mod plan;
+mod recovery;
 mod round;
 mod rules;
 mod steps;

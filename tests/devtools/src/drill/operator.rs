@@ -18,11 +18,11 @@ fn commands(advice: &str) -> impl Iterator<Item = &str> {
         .skip(1)
         .step_by(2)
         .filter(|code| code.starts_with("clusterctl ") && !code.starts_with("clusterctl status"))
-        .filter(|code| !code.ends_with("ssh://HOST"))
+        .filter(|code| !code.contains("ssh://HOST"))
 }
 
 /// Returns the time from which a piece of advice says that writes will be lost.
-fn announced_loss(advice: &str) -> Option<Timestamp> {
+pub(super) fn announced_loss(advice: &str) -> Option<Timestamp> {
     time_after(advice, "writes since ")
 }
 
@@ -124,8 +124,6 @@ impl Operator<'_> {
         laptop.log("commands.log", &format!("ADVICE {advice}"));
         if let Some(machine) = self.broken.take_if(|_| advice.contains(" off")) {
             laptop.act(&format!("machine {machine} off"))?;
-            // For up to 5 s its agent still counts as answering, and `agents off` asks to try again.
-            pause(6)?;
         }
         let result = laptop.paste(&command);
         if let Err(error) = &result {

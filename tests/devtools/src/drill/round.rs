@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use harness::wait_until;
 
-use super::laptop::{items, pause, text};
+use super::laptop::{items, now, pause, text};
 use super::operator::{Operator, advice_on_copy, gist};
 use super::plan::Plan;
-use super::rules::{self, Finding, RESOURCES, Rule};
+use super::recovery;
+use super::rules::{self, Finding, Period, RESOURCES, Rule};
 use super::steps::{BACKUP, Effect, Ending, Line, RELEASE, SECOND_USER, line};
 use super::team::{Cast, Team, filled};
 use super::witnesses::{Witnesses, database};
@@ -63,10 +64,17 @@ impl<'a> Site<'a> {
             return Ok(false);
         }
 
+        let mut then = plan.action.map_or(&[][..], |action| action.then).to_vec();
+        if plan.mishap.is_some_and(|mishap| mishap.end == Ending::Recovery) {
+            let losses = recovery::follow(witnesses.laptop, "rent")?;
+            witnesses.records().announced_losses.extend(losses.into_iter().map(|from| Period(from, now())));
+            left.retain(|line| line.effect != Effect::Machines);
+            then.retain(|line| line.effect != Effect::Machines);
+        }
+
         let is_fatal = plan.mishap.is_some_and(|mishap| mishap.end == Ending::Replacement);
         let mut operator = Operator { witnesses, broken: is_fatal.then_some(it), tried: BTreeSet::new() };
-        let is_fit =
-            self.recover(&mut operator, left, plan.action.map_or(&[], |action| action.then), &cast)?;
+        let is_fit = self.recover(&mut operator, left, &then, &cast)?;
         let snapshot =
             "for verb in status agents masters volumes tasks backups; do clusterctl $verb || true; done 2>&1";
         witnesses.laptop.log("commands.log", &witnesses.laptop.ask(snapshot).unwrap_or_default());
@@ -80,8 +88,8 @@ impl<'a> Site<'a> {
         self.resources.push(witnesses.resources(&members)?);
         let growth = rules::growth(&self.resources);
         witnesses.report(growth.clone());
-        if !members.iter().any(|name| name == it) {
-            witnesses.laptop.act(&format!("rent {it}"))?;
+        if let Some(gone) = names.iter().find(|name| *name != spare && !members.contains(name)) {
+            witnesses.laptop.act(&format!("rent {gone}"))?;
         }
         Ok(is_training && growth.is_none())
     }
@@ -167,6 +175,10 @@ impl<'a> Site<'a> {
         for (index, mut lines) in [left, then].into_iter().enumerate() {
             if index > 0 && lines.is_empty() {
                 break;
+            }
+            // Nobody chooses a backup while `status` still has advice.
+            if index > 0 && lines.iter().any(|line| line.effect == Effect::Restore) {
+                operator.work_until(|| witnesses.unsettled())?;
             }
             if self.team.run_all(&mut lines, cast).is_err() {
                 operator.work_until(|| witnesses.unsettled())?;

@@ -140,7 +140,7 @@ const RUN_PRIVATE: Line = line(
     Effect::None,
 );
 
-pub(super) static ACTIONS: [Action; 21] = [
+pub(super) static ACTIONS: [Action; 22] = [
     action("release", &[RELEASE], &[]),
     action("move", &[MOVE], &[]),
     action("rollback", &[NOTE_RELEASE, RELEASE, line(ROLLBACK, Effect::Rollback)], &[]),
@@ -161,6 +161,7 @@ pub(super) static ACTIONS: [Action; 21] = [
     action("private-image", &[LOG_IN, RUN_PRIVATE], &[RUN_PRIVATE]),
     action("wrong-release", &[WRONG], &[FIX]),
     action("restore", &[BACKUP, RESTORE], &[]),
+    action("clock-ahead", &[line("jump /shop/data", Effect::None)], &[BACKUP, RESTORE]),
     action("rehearse", &[BACKUP, REHEARSE], &[]),
     action(
         "other-checkout",
@@ -200,13 +201,15 @@ pub(super) enum Ending {
     None,
     /// The machine is beyond repair, and the spare takes its place.
     Replacement,
+    /// Two machines are, and with them the majority of the masters.
+    Recovery,
 }
 
 const fn mishap(name: &'static str, begin: &'static str, end: Ending) -> Mishap {
     Mishap { name, begin, end }
 }
 
-pub(super) static MISHAPS: [Mishap; 11] = [
+pub(super) static MISHAPS: [Mishap; 12] = [
     mishap("power-cut", "machine {it} off", Ending::Command("machine {it} on")),
     mishap("docker-restart", "machine {it} run 'systemctl restart docker'", Ending::None),
     mishap("partition", "machine {it} unplug", Ending::Command("machine {it} plug")),
@@ -223,7 +226,7 @@ pub(super) static MISHAPS: [Mishap; 11] = [
     mishap("dead-machine", "machine {it} off", Ending::Replacement),
     mishap(
         "full-disk",
-        "machine {it} run 'cd /var/lib; for size in 1G 64M 4M 256K 4K; do while fallocate -l $size $(mktemp junk.XXXXXX); do :; done; done'",
+        "fill {it}",
         Ending::Command("machine {it} on; machine {it} run 'rm -f /var/lib/junk.*'"),
     ),
     mishap(
@@ -234,4 +237,5 @@ pub(super) static MISHAPS: [Mishap; 11] = [
     mishap("slow-disk", "machine {it} limit-disk 4", Ending::Command("machine {it} limit-disk 0")),
     mishap("dead-disk", "machine {it} break-disk", Ending::Replacement),
     mishap("dead-leader", "clusterctl masters transfer {it} || true; machine {it} off", Ending::Replacement),
+    mishap("two-dead-machines", "machine {it} off; machine {other} off", Ending::Recovery),
 ];
