@@ -65,7 +65,8 @@ impl Abandonment<'_> {
                 match loss.kind {
                     _ if self.names(claim) => costs.push(loss.cost),
                     EmptyStart::Needless(way_back) => {
-                        remedies.push((self.remedy(state, volume, claim, way_back), loss.name))
+                        let is_old_copy = way_back == WayBack::SetAside;
+                        remedies.push((is_old_copy, loss.name, self.remedy(state, volume, claim, way_back)));
                     }
                     _ if self.wipes => costs.push(loss.cost),
                     _ => unnamed.push(loss),
@@ -74,9 +75,10 @@ impl Abandonment<'_> {
         }
 
         // What can be saved comes first, and has the only command that can be pasted without a thought.
-        if let Some((remedy, _)) = remedies.first() {
-            let together = remedies.iter().filter(|(other, _)| other == remedy);
-            let names = Vec::from_iter(together.map(|(_, name)| name.as_str()));
+        remedies.sort();
+        if let Some((.., remedy)) = remedies.first() {
+            let together = remedies.iter().filter(|(.., other)| other == remedy);
+            let names = Vec::from_iter(together.map(|(_, name, _)| name.as_str()));
             return Err(format!(
                 "{} would start empty, so nothing was given up. First, {remedy}. Then repeat the command. To go on without that \
                  data, add{}",

@@ -114,10 +114,26 @@ pub fn plan(
             None => left.push(volume),
         }
     }
-    let given_up = abandonment.judge(state, &left, |task| is_away(state, agents, &task.agent))?;
+    let mut given_up = abandonment.judge(state, &left, |task| is_away(state, agents, &task.agent))?;
+    given_up.extend(lost_files_of_runs(state, id));
 
     let step = step_after_checks(state, agents, agent, terms, steps, options)?;
     Ok(RemovalPlan { step, given_up })
+}
+
+/// Returns a line for each run whose checkpoints or results are lost with an agent.
+fn lost_files_of_runs(state: &State, id: &AgentId) -> std::collections::BTreeSet<String> {
+    let lines = state.saved_trees_lost_with(id).into_iter().map(|(_, files)| {
+        if files.is_checkpoint {
+            format!(
+                "a checkpoint of the run {} is lost: it goes on from an earlier one, or from its start",
+                files.run
+            )
+        } else {
+            format!("results of the run {} are lost", files.run)
+        }
+    });
+    lines.collect()
 }
 
 fn is_away(state: &State, agents: &ObservedConditions, id: &AgentId) -> bool {

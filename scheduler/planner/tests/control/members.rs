@@ -141,14 +141,14 @@ fn a_stuck_update_reaches_no_further_member_when_all_fail_for_a_while() {
     // Its first member runs, and never becomes healthy.
     cluster.unhealthy_commands.insert("broken".to_owned());
     cluster.deploy(vec![checked("broken")]);
-    cluster.run(30_000);
+    cluster.rounds(3_000);
     let good = |cluster: &TestCluster| {
         cluster.state.tasks.values().filter(|task| task.app.cmd.as_deref() == Some("good")).count()
     };
     assert_eq!(good(&cluster), 2);
 
     cluster.unhealthy.insert(id("/db"));
-    cluster.run(30_000);
+    cluster.rounds(3_000);
     assert_eq!(cluster.state.majority_of(&id("/db"), |_| false).unwrap().serving, 0);
     assert_eq!(good(&cluster), 2);
 }

@@ -13,7 +13,7 @@ use crate::feasibility::condition::AgentCondition;
 use crate::feasibility::speaks;
 use crate::limits::UNUSED_TREE_SECONDS_MAX;
 use crate::model::apps::versions::KeptDefinition;
-use crate::model::{Agent, Presence, State, TREE_COPIES, TreeRecord};
+use crate::model::{Agent, Presence, SavedFiles, State, TREE_COPIES, TreeRecord};
 
 /// The version of the protocol from which agents have a store.
 const STORE_SINCE: u16 = 9;
@@ -92,6 +92,28 @@ impl State {
             }
         }
         counts
+    }
+
+    /// Returns the results and checkpoints that are lost if this agent is forgotten: a person has said that its machine is off, and the
+    /// cluster knows no other agent that has had them. Backups leave them out.
+    pub fn saved_trees_lost_with(&self, agent: &AgentId) -> Vec<(&TreeKey, &SavedFiles)> {
+        if !self.is_known_off(agent) {
+            return Vec::new();
+        }
+        let is_lost = |record: &TreeRecord| {
+            let mut known = record.keepers().filter(|keeper| self.agents.contains_key(*keeper)).peekable();
+            known.peek().is_some() && known.all(|keeper| keeper == agent)
+        };
+        let lost = self.store.trees.iter().filter(|(_, record)| is_lost(record));
+        lost.filter_map(|(key, record)| Some((key, record.saved.as_deref()?))).collect()
+    }
+
+    /// Returns the uploads of which no agent that is present has a copy.
+    pub fn unavailable_uploads(&self) -> impl Iterator<Item = (&TreeKey, &Arc<TreeRecord>)> {
+        let wanted = self.wanted_copies();
+        self.store.trees.iter().filter(move |(_, record)| {
+            record.saved.is_none() && self.tree_health(record, wanted) == TreeHealth::Unavailable
+        })
     }
 
     /// Returns the number of trees for which a drained agent is still needed, because others can take copies and have none yet.

@@ -281,3 +281,47 @@ fn results_count_against_their_own_group_and_go_with_their_job() {
     test.advance(1);
     assert_eq!(unused(&test).len(), 1);
 }
+
+#[test]
+fn uploads_come_from_the_backup_once_the_machines_with_their_copies_are_off() {
+    let mut test = with_agents(3);
+    backups::use_backups(&mut test);
+    let holders = upload(&mut test, &key("/shop", 1));
+    let awaited = |test: &TestState| test.state.backups.as_ref().unwrap().recovery.uploads.clone();
+
+    for (id, expected) in holders.into_iter().zip([None, Some(crate::BackupRecovery::LATEST)]) {
+        test.run(Command::MarkAgentLost { id: id.clone() });
+        assert_eq!(awaited(&test), None, "a lost machine may come back");
+        test.run(Command::Machine(crate::MachineCommand::MarkOff(id)));
+        assert_eq!(awaited(&test).as_deref(), expected);
+    }
+}
+
+#[test]
+fn a_checkpoint_is_forgotten_with_the_last_machine_that_had_it_only_if_that_is_off() {
+    for is_off in [false, true] {
+        let mut test = with_agents(3);
+        let checkpoint = key("/train", 1);
+        let holders = upload(&mut test, &checkpoint);
+        let files = crate::SavedFiles {
+            run: base::ids::RunId::lowest(base::ids::JobId::parse("train").unwrap()),
+            is_checkpoint: true,
+            paths: Vec::new(),
+            keep_seconds: 60,
+            tasks: Vec::new(),
+            generation: 1,
+            is_previous: false,
+        };
+        Arc::make_mut(test.state.store.trees.get_mut(&checkpoint).unwrap()).saved = Some(Arc::new(files));
+
+        for id in holders {
+            assert!(test.state.store.trees.contains_key(&checkpoint));
+            test.run(Command::MarkAgentLost { id: id.clone() });
+            if is_off {
+                test.run(Command::Machine(crate::MachineCommand::MarkOff(id.clone())));
+            }
+            assert_eq!(test.run(Command::ForgetAgent { id }), Outcome::Done);
+        }
+        assert_eq!(test.state.store.trees.contains_key(&checkpoint), !is_off);
+    }
+}

@@ -9,19 +9,27 @@ use super::operator::{announced_loss, gist};
 /// More steps than this lead in a circle.
 const STEPS_MAX: usize = 12;
 
-/// Follows the steps to their end. Returns the times from which they have said that writes are lost.
+/// What the steps have said that they cost.
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    /// The times from which writes are lost.
+    pub writes_since: Vec<Timestamp>,
+    pub has_checkpoint: bool,
+}
+
+/// Follows the steps to their end.
 ///
 /// `rent` is the command that gets a new machine, whose name follows it.
-pub(super) fn follow(laptop: &Laptop, rent: &str) -> anyhow::Result<Vec<Timestamp>> {
+pub(super) fn follow(laptop: &Laptop, rent: &str) -> anyhow::Result<Losses> {
     let refusal = laptop.act("! clusterctl status")?;
     let mut advice =
         refusal.split_once("gone for good").context("`status` does not say how to recover")?.1.to_owned();
-    let mut losses = Vec::new();
+    let mut losses = Losses::default();
 
     for _ in 0..STEPS_MAX {
         advice = Vec::from_iter(advice.split_whitespace()).join(" ");
         laptop.log("commands.log", &format!("ADVICE {advice}"));
-        losses.extend(announced_loss(&advice));
+        losses.writes_since.extend(announced_loss(&advice));
         let mut command = advice.split('`').nth(1).context("the step has no command")?.to_owned();
         if command.contains("ssh://HOST") {
             let new = unused_machine(laptop)?;
@@ -33,6 +41,7 @@ pub(super) fn follow(laptop: &Laptop, rent: &str) -> anyhow::Result<Vec<Timestam
             Ok(printed) => printed,
             Err(error) => bail!("the advice `{command}` fails: {}", gist(&error)),
         };
+        losses.has_checkpoint |= printed.contains("a checkpoint of the run");
         match printed.rsplit_once("Next: ") {
             Some((_, next)) => advice = next.to_owned(),
             None => return Ok(losses),

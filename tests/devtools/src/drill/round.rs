@@ -65,9 +65,12 @@ impl<'a> Site<'a> {
         }
 
         let mut then = plan.action.map_or(&[][..], |action| action.then).to_vec();
+        let mut has_lost_checkpoint = false;
         if plan.mishap.is_some_and(|mishap| mishap.end == Ending::Recovery) {
             let losses = recovery::follow(witnesses.laptop, "rent")?;
-            witnesses.records().announced_losses.extend(losses.into_iter().map(|from| Period(from, now())));
+            let periods = losses.writes_since.into_iter().map(|from| Period(from, now()));
+            witnesses.records().announced_losses.extend(periods);
+            has_lost_checkpoint = losses.has_checkpoint;
             left.retain(|line| line.effect != Effect::Machines);
             then.retain(|line| line.effect != Effect::Machines);
         }
@@ -83,7 +86,7 @@ impl<'a> Site<'a> {
             return Ok(false);
         }
         checked.context("the shop does not list its orders")?;
-        let is_training = self.check_training();
+        let is_training = self.check_training(has_lost_checkpoint);
         let members = self.members()?;
         self.resources.push(witnesses.resources(&members)?);
         let growth = rules::growth(&self.resources);
@@ -218,7 +221,7 @@ impl<'a> Site<'a> {
     }
 
     /// Returns whether the training goes on.
-    fn check_training(&mut self) -> bool {
+    fn check_training(&mut self, is_loss_announced: bool) -> bool {
         let (witnesses, mut first) = (self.witnesses, None);
         let advanced = wait_until("a new checkpoint", || {
             pause(2)?;
@@ -229,7 +232,7 @@ impl<'a> Site<'a> {
         match &advanced {
             Ok(found) => {
                 let before = std::mem::replace(&mut self.checkpoint, found.clone());
-                let is_lost = found.0 != before.0 || found.1 < before.1;
+                let is_lost = !is_loss_announced && (found.0 != before.0 || found.1 < before.1);
                 witnesses.report(is_lost.then(|| {
                     Finding(Rule::Writes, format!("the checkpoint {before:?} has become {found:?}"))
                 }));

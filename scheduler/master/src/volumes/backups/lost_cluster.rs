@@ -1,12 +1,12 @@
-//! Restores the uploads and volumes of a lost cluster to new agents, and then forgets the old ones.
+//! Restores the uploads and volumes of a lost cluster to new agents, and then forgets the old ones. Uploads also come back
+//! this way when only the machines with their copies are lost.
 
 use std::sync::Arc;
 
 use base::ids::TreeKey;
 use spec::backups::{BackupSnapshot, BackupSubject};
 use state::{
-    BackupCommand, BackupRecovery, Backups, Command, Outcome, StoreCommand, TreeHealth, VolumeClaim,
-    VolumeTransferKind,
+    BackupCommand, BackupRecovery, Backups, Command, Outcome, StoreCommand, VolumeClaim, VolumeTransferKind,
 };
 use transfer::{BackupAction, TransferResult};
 
@@ -63,19 +63,21 @@ pub(in crate::volumes) async fn restore_all(cluster: &Arc<MasterContext>) -> Tra
 async fn restore_uploads(
     cluster: &Arc<MasterContext>,
     backups: &Backups,
-    snapshot: String,
+    mut snapshot: String,
 ) -> TransferResult<()> {
     let repository = RemoteRepository::of(cluster, &backups.settings)?;
     let agent = repository.reaching_worker().await?;
+    if snapshot == BackupRecovery::LATEST {
+        let mut snapshots = repository.snapshots().await?;
+        state::keep_own_backups(&mut snapshots, &repository.origin());
+        let latest = snapshots.into_iter().rfind(|snapshot| snapshot.subject == BackupSubject::Cluster);
+        let Some(latest) = latest else { return Ok(()) };
+        snapshot = latest.id;
+    }
+
     let state = cluster.state();
-    let wanted = state.wanted_copies();
-    let lost: Vec<&TreeKey> = state
-        .store
-        .trees
-        .keys()
-        .filter(|key| state.store.trees[*key].saved.is_none())
-        .filter(|key| state.tree_health(&state.store.trees[*key], wanted) == TreeHealth::Unavailable)
-        .collect();
+    let lost: Vec<&TreeKey> = state.unavailable_uploads().map(|(key, _)| key).collect();
+    tracing::info!(snapshot, uploads = lost.len(), "restoring uploads that no agent has");
     let body = serde_json::to_vec(&lost).map_err(refused)?;
     let restored: Vec<(TreeKey, u64)> =
         repository.ask(&agent, BackupAction::RestoreUploads { snapshot }, body).await?;

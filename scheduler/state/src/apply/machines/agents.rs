@@ -237,6 +237,8 @@ impl ApplyContext<'_> {
             }
         }
 
+        self.restore_uploads_of(id);
+        self.forget_saved_trees_of(id);
         self.unmark_off(id);
         self.forget_volumes_of(id);
         self.state.agents.remove(id);

@@ -25,7 +25,8 @@ impl ApplyContext<'_> {
             MachineCommand::MarkOff(id) => {
                 // It may have connected since the person asked.
                 if let Some(agent) = state.agents.get(&id).filter(|agent| agent.presence == Presence::Lost) {
-                    state.machines.records.entry(agent.info.ip).or_default().off_agents.insert(id);
+                    state.machines.records.entry(agent.info.ip).or_default().off_agents.insert(id.clone());
+                    self.restore_uploads_of(&id);
                 }
             }
             MachineCommand::Forget { agent, start_empty } => {

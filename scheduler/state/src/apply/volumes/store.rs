@@ -8,8 +8,8 @@ use spec::{Violation, Violations};
 
 use crate::apply::ApplyContext;
 use crate::model::{
-    ImageTag, Outcome, PushedImage, RefusalReason, SaveTree, SavedFiles, StoreCommand, StoreRefusal,
-    TREE_COPIES, TreeRecord,
+    BackupRecovery, ImageTag, Outcome, PushedImage, RefusalReason, SaveTree, SavedFiles, StoreCommand,
+    StoreRefusal, TREE_COPIES, TreeRecord,
 };
 
 impl ApplyContext<'_> {
@@ -74,6 +74,28 @@ impl ApplyContext<'_> {
             }
         }
         Ok(Outcome::Done)
+    }
+
+    /// Has the leader fetch uploads from the latest backup, if an agent that is gone has left some without a copy.
+    pub(in crate::apply) fn restore_uploads_of(&mut self, agent: &AgentId) {
+        let state = &mut *self.state;
+        // The restore of a whole cluster has named its snapshot.
+        if !state.feature_level().since_0_7() || state.is_of_lost_cluster(agent) {
+            return;
+        }
+        let has_left_any =
+            state.unavailable_uploads().any(|(_, record)| record.keepers().any(|keeper| keeper == agent));
+        if has_left_any && let Some(backups) = &mut state.backups {
+            Arc::make_mut(backups).recovery.uploads.get_or_insert_with(|| BackupRecovery::LATEST.to_owned());
+        }
+    }
+
+    /// Forgets the results and checkpoints that are lost with an agent, so that their runs can start again.
+    pub(in crate::apply) fn forget_saved_trees_of(&mut self, agent: &AgentId) {
+        let lost = self.state.saved_trees_lost_with(agent);
+        for key in Vec::from_iter(lost.into_iter().map(|(key, _)| key.clone())) {
+            self.state.store.trees.remove(&key);
+        }
     }
 
     fn save_tree(&mut self, save: SaveTree) -> Result<(), RefusalReason> {

@@ -111,12 +111,17 @@ base::tagged_fields!(BackupRecord {
 pub struct BackupRecovery {
     /// The agents of the lost cluster that are not forgotten yet.
     pub agents: BTreeSet<AgentId>,
-    /// The snapshot with the uploads, until these are restored.
+    /// The snapshot with the uploads, until these are restored. It may be [`Self::LATEST`].
     pub uploads: Option<String>,
     /// A time in the repository after which backups are ignored.
     pub until_millis: Option<u64>,
     /// Why the last attempts have failed.
     pub failures: BTreeMap<BackupSubject, String>,
+}
+
+impl BackupRecovery {
+    /// Stands for the newest snapshot, when only some machines are lost, with every copy of an upload. Since level 19.
+    pub const LATEST: &str = "latest";
 }
 
 base::tagged_fields!(BackupRecovery {
