@@ -6,6 +6,7 @@
 #   production (limit it to main)     clusterctl contexts share deploy --name ci --group /shop --via ADDRESS
 #   preview                           clusterctl contexts share deploy --name previews --group '/shop-pr-*' --via ADDRESS
 # Production's variables are in the cluster (clusterctl compose env). A preview gets the secret PREVIEW_ENV, if you set it, as its .env.
+# If the project needs secret files that are not in Git, let a script prepare-preview make them, as examples/shop does.
 # If ADDRESS is ssh://USER@HOST, also the secrets SSH_KEY and SSH_KNOWN_HOSTS. The account needs no sudo.
 name: deploy
 
@@ -57,13 +58,14 @@ jobs:
           echo "$SSH_KNOWN_HOSTS" >> ~/.ssh/known_hosts
       - name: Deploy
         if: github.event_name == 'push'
-        run: clusterctl compose -p shop up --build --message="$(git log -1 --format=%s)"
+        run: clusterctl compose -p shop up --build --watch-visitors 1m --message="$(git log -1 --format=%s)"
       - name: Deploy the preview
         if: github.event_name == 'pull_request' && github.event.action != 'closed'
         env:
           PREVIEW_ENV: ${{ secrets.PREVIEW_ENV }}
         run: |
           [ -z "$PREVIEW_ENV" ] || printf '%s\n' "$PREVIEW_ENV" > .env
+          [ ! -x prepare-preview ] || ./prepare-preview "$PREVIEW"
           clusterctl compose -p "$PREVIEW" up --build --expires 3d -o json | jq -r '.urls[]' >> "$GITHUB_STEP_SUMMARY"
       - name: Remove the preview
         if: github.event.action == 'closed'

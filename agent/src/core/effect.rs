@@ -7,15 +7,19 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use base::cold::ColdSort;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use spec::app::App;
+use spec::app::Protocol;
 use spec::app::devices::DeviceId;
+use spec::app::routing::AppRouting;
 use spec::job::InstanceIdentity;
 use spec::task::image::ImagePin;
 use spec::task::runtime::RuntimeKind;
 use spec::task::template::TemplateContainer;
 use spec::task::volumes::{SharedCopy, VolumeKey};
+use spec::wire::ReadinessReport;
 use spec::wire::{GangPeers, TaskRights};
 
 use super::checkpoint::TaskCheckpoint;
@@ -122,4 +126,25 @@ pub struct CheckTarget {
     pub addresses: Vec<IpAddr>,
     /// Time since the start of the task. The agent may have been restarted since.
     pub age_millis: u64,
+}
+
+impl CheckTarget {
+    /// Returns the indexes of the ports to connect to until they are open. Any port of an app with routes may get one, so these
+    /// are all that take TCP, those with routes first.
+    pub fn probed_ports(&self) -> Vec<usize> {
+        if self.task.app().is_none() || self.task.container() > 0 || self.runtime == RuntimeKind::Hollow {
+            return Vec::new();
+        }
+        let routes = AppRouting::of(&self.app).routes;
+        if routes.is_empty() {
+            return Vec::new();
+        }
+
+        let ports = self.app.ports();
+        let mut indexes =
+            Vec::from_iter((0..ports.len()).filter(|index| ports[*index].protocol == Protocol::Tcp));
+        indexes.cold_sort_by_key(|index| routes.iter().all(|route| route.port.find(&ports) != Some(*index)));
+        indexes.truncate(ReadinessReport::CLOSED_PORTS_MAX);
+        indexes
+    }
 }

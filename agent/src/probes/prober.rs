@@ -36,6 +36,8 @@ const CONTAINER_TIMEOUT: Duration = Duration::from_secs(1);
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between probes of a task that is still starting, if the interval of its check is longer (Docker's `start_interval`).
 const START_INTERVAL: Duration = Duration::from_secs(5);
+/// A closed port is tried again after a tenth of the time for which it has been closed, and at least this.
+const PORT_PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Maximum number of bytes of a response body that are read.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
@@ -65,6 +67,7 @@ pub async fn run<F>(
 ) where
     F: Future<Output = bool>,
 {
+    let began = Instant::now();
     let mut start_period_end = Instant::now() + spec.start_period;
     let mut due = Instant::now() + spec.initial_delay;
     let (mut next, mut was_run, mut host) = (due, true, None);
@@ -86,11 +89,15 @@ pub async fn run<F>(
             start_period_end = Instant::now();
         }
         if has_passed || next == due {
-            let is_done = has_passed && matches!(spec.key, CheckKey::Readiness(_));
+            let is_done = has_passed && matches!(spec.key, CheckKey::Readiness(_) | CheckKey::Port(_));
             if !result(spec.key.clone(), outcome).await || is_done {
                 return;
             }
-            due = Instant::now() + spec.interval;
+            let pause = match spec.key {
+                CheckKey::Port(_) => (began.elapsed() / 10).clamp(PORT_PAUSE_MIN, spec.interval),
+                _ => spec.interval,
+            };
+            due = Instant::now() + pause;
         }
         let early = Instant::now() + START_INTERVAL;
         next = if early < start_period_end { due.min(early) } else { due };

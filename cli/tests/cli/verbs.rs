@@ -131,7 +131,7 @@ fn a_release_that_dies_after_a_second_keeps_the_good_tasks() {
     assert_eq!(cluster.tasks("/t/web"), tasks, "they run this definition already");
 
     let reverted = web(bad, r#","autoRevert":true"#);
-    deploy(&cluster, &[], &reverted).expect_exit(1, &[], &["the definitions before the change are restored"]);
+    deploy(&cluster, &[], &reverted).expect_exit(1, &[], &["The definitions before the change are restored"]);
     assert!(all_stay());
     // Until the old definition is restored, a failed task may be left.
     cluster.run_until(&["deployments"], &["no active deployments"]);

@@ -40,6 +40,7 @@ pub struct Findings {
 impl Findings {
     /// Returns one alert for each cause of trouble in a group. `state` and `problems` are those that its tokens see.
     pub fn by_cause(state: &State, problems: &[Problem], group: &GroupId, now: Timestamp) -> Self {
+        let problems = &[problems, &crate::problems::overtaken_rollbacks(state, now)].concat();
         let matters = |problem: &&Problem| problem.severity != Severity::Notice && concerns(problem, group);
         let is_silenced = |problem: &Problem| state.alerting.is_silenced(&subject(problem), now);
         let mut found = Self::of(problems, matters);
@@ -191,6 +192,10 @@ fn key(problem: &Problem) -> String {
     if problem.cause == ProblemCause::Logs {
         return cause_name(problem);
     }
+    // Each rollback is news, however soon it follows another.
+    if problem.cause == ProblemCause::RolledBack {
+        return format!("{}:{}:{}", cause_name(problem), subject(problem), problem.since.unwrap_or_default());
+    }
     format!("{}:{}:{}", cause_name(problem), subject(problem), problem.agent)
 }
 
@@ -208,6 +213,7 @@ fn alert(state: &State, problem: &Problem) -> Alert {
         affects: String::new(),
         command: problem.command.clone(),
         page: match problem.kind {
+            _ if problem.cause == ProblemCause::RolledBack => "/ui".to_owned(),
             ProblemKind::App | ProblemKind::Deployment => format!("/ui/app{}", problem.name),
             ProblemKind::Job => format!("/ui/job/{}", problem.name),
             // The overview has the cause with all its effects.
@@ -248,12 +254,16 @@ impl AlertTimers {
         let is_complete = !found.is_partial || mutants::is_enabled(Mutant::ResolveUnseen);
         let gone = firing.iter().filter(|alert| is_complete && !found.present.contains(&alert.key));
         let is_outage_untold = new.clone().any(|alert| alert.is_critical);
-        let fired = lasting(&mut self.new, new, delay, now);
+        // A rollback has happened, so there is no point in waiting for it to pass.
+        let is_event = |alert: &&Arc<Alert>| alert.cause == format!("{:?}", ProblemCause::RolledBack);
+        let mut fired = lasting(&mut self.new, new.clone().filter(|alert| !is_event(alert)), delay, now);
+        let is_outage_untold = is_outage_untold && fired.is_empty();
+        fired.extend(new.filter(is_event).take(BATCH_MAX - fired.len()).cloned());
         let mut resolved = lasting(&mut self.gone, gone, delay, now);
 
         // People stop looking when they read "resolved". So it never arrives while the next outage waits for its own message, or
         // while what it is about is down again.
-        if is_outage_untold && fired.is_empty() {
+        if is_outage_untold {
             resolved.clear();
         }
         resolved.retain(|alert| !alert.is_critical || !found.is_still_down(alert));

@@ -9,6 +9,7 @@ pub mod changes;
 pub mod forecast;
 pub mod limits;
 pub mod measured;
+pub mod outcome;
 pub mod pipeline;
 pub mod problems;
 pub mod reasons;

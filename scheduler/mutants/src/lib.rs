@@ -205,6 +205,12 @@ pub enum Mutant {
     PruneAfterJump,
     /// A volume that has only a backup is forgotten with its machine, although nobody has named it.
     ForgetBackedUp,
+    /// The automatic revert of a failed deployment leaves no trace among the releases.
+    HideRevert,
+    /// A change has succeeded as soon as its deployment is over.
+    TrustDeploymentEnd,
+    /// A failure is blamed on the first app of the change.
+    BlameFirstApp,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

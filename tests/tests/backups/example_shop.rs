@@ -53,6 +53,27 @@ fn the_example_shop_takes_orders_is_dumped_and_outlives_its_databases_machine() 
         let report = site.run(0, "cd shop; clusterctl compose run report")?;
         assert!(report.contains("orders in the last day: 1"), "{report}");
 
+        // Docker's own output goes elsewhere.
+        let release = "cd shop; mkdir ../quiet; printf '#!/bin/sh\\n[ $1 != build ] || exec >/dev/null 2>&1\\nexec %s \"$@\"' \\
+            $(command -v docker) >../quiet/docker; chmod +x ../quiet/docker; echo '# changed' >>app/shop.py
+            PATH=$PWD/../quiet:$PATH clusterctl compose up --build 2>&1";
+        let printed = site.run(0, release)?;
+        assert!(printed.lines().count() <= 12 && printed.contains("web      Healthy"), "{printed}");
+
+        // The workflow deploys each push of a preview from a new checkout.
+        for push in 1..=2 {
+            let checkout = format!(
+                "mkdir pr-{push}; cd shop; cp -r app compose.yaml prepare-preview ../pr-{push}; cd ../pr-{push}"
+            );
+            site.run(
+                0,
+                &format!(
+                    "{checkout}; ./prepare-preview shop-pr-1; clusterctl compose -p shop-pr-1 up --expires 3d"
+                ),
+            )?;
+        }
+        site.run(0, "clusterctl compose -p shop-pr-1 down --volumes")?;
+
         let target = tempfile::tempdir_in("/var/tmp")?;
         site.run(0, &format!("clusterctl backups enable {:?}", target.path()))?;
         site.run(0, "clusterctl backups restore /shop/db --dump --file db.sql; grep teapot db.sql")?;

@@ -7,6 +7,7 @@ mod differential;
 mod folders;
 mod images;
 mod networks;
+mod outcomes;
 mod reference;
 mod releases;
 mod restarts;

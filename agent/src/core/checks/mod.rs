@@ -16,6 +16,8 @@ pub enum CheckKey {
     Readiness(u32),
     /// The `primaryCheck`.
     Primary,
+    /// Whether the port with this index accepts connections yet.
+    Port(usize),
 }
 
 /// The result of one probe.

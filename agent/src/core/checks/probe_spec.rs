@@ -23,6 +23,9 @@ use crate::core::CheckTarget;
 const INTERVAL_SECONDS_MIN: u32 = 1;
 /// Replaces a timeout of 0, so that no probe waits forever; also Marathon's default.
 const TIMEOUT_SECONDS_DEFAULT: u32 = 20;
+/// The pauses between attempts to connect to a port that is still closed grow up to this.
+const PORT_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const PORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One check of one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,7 +132,8 @@ pub fn probe_specs(target: &CheckTarget, agent: IpAddr) -> Vec<ProbeSpec> {
         .primary_check
         .iter()
         .map(|check| health_spec(CheckKey::Primary, &check.as_health_check(), &endpoints));
-    let mut specs: Vec<ProbeSpec> = health.chain(readiness).chain(primary).collect();
+    let ports = target.probed_ports().into_iter().map(|index| port_spec(index, &endpoints));
+    let mut specs: Vec<ProbeSpec> = health.chain(readiness).chain(primary).chain(ports).collect();
     let age = Duration::from_millis(target.age_millis);
     for spec in &mut specs {
         spec.initial_delay = spec.initial_delay.saturating_sub(age);
@@ -295,6 +299,23 @@ fn readiness_spec(index: u32, check: &ReadinessCheck, endpoints: &TaskEndpoints<
         timeout: timeout(check.timeout_seconds),
         forwarded_to: endpoints.forwarded_to(&action),
         if_refused: endpoints.if_refused(&action),
+        action,
+    }
+}
+
+fn port_spec(index: usize, endpoints: &TaskEndpoints<'_>) -> ProbeSpec {
+    // What cannot be probed holds nothing up.
+    let action = endpoints
+        .external_address(PortRef::Index(index))
+        .map_or(ProbeAction::AlwaysPasses, ProbeAction::Connect);
+    ProbeSpec {
+        key: CheckKey::Port(index),
+        initial_delay: Duration::ZERO,
+        start_period: Duration::ZERO,
+        interval: PORT_INTERVAL_MAX,
+        timeout: PORT_TIMEOUT,
+        forwarded_to: endpoints.forwarded_to(&action),
+        if_refused: None,
         action,
     }
 }

@@ -13,32 +13,58 @@ use crate::core::effect::{CheckTarget, Effect};
 
 /// Least time between two reports that only give another reason for the failure of a primary check, which runs every second.
 const REASON_PAUSE_MILLIS: u64 = 10_000;
+/// A task that is older when its checks begin has run under an earlier agent process, and has most likely opened its ports.
+const JUST_STARTED_MILLIS: u64 = 10_000;
 
 impl LocalTask {
-    pub(in crate::core) fn start_checks(&self, cx: &mut TaskContext<'_>) {
+    pub(in crate::core) fn start_checks(&mut self, cx: &mut TaskContext<'_>) {
         let (Some(app), Some(runtime)) = (self.app.clone(), self.own_runtime()) else {
             return;
         };
         let has_image_check = self.report.image.as_ref().is_some_and(|image| image.health.is_some());
         let follows_image = has_image_check && self.id().app().is_some() && !self.is_part();
-        if app.health_checks.is_empty()
-            && app.readiness_checks.is_empty()
-            && app.primary_check.is_none()
-            && !follows_image
-        {
-            return;
-        }
-        let (host_ports, addresses) = (self.host_ports.to_vec(), self.report.addresses.clone());
-        let age_millis = self.started_at.map_or(0, |at| cx.now.millis_since(at));
-        let task = self.id().clone();
-        cx.effects.push(Effect::StartChecks(CheckTarget {
-            task,
+        let has_checks =
+            !app.health_checks.is_empty() || !app.readiness_checks.is_empty() || app.primary_check.is_some();
+
+        let target = CheckTarget {
+            task: self.id().clone(),
             runtime,
             app,
-            host_ports,
-            addresses,
-            age_millis,
-        }));
+            host_ports: self.host_ports.to_vec(),
+            addresses: self.report.addresses.clone(),
+            age_millis: self.started_at.map_or(0, |at| cx.now.millis_since(at)),
+        };
+        let ports = target.probed_ports();
+
+        // The first report has to say so, or the task would get visitors until its first probe.
+        if target.age_millis < JUST_STARTED_MILLIS {
+            ports.iter().for_each(|index| _ = self.set_port_closed(*index, true));
+        }
+        if has_checks || follows_image || !ports.is_empty() {
+            cx.effects.push(Effect::StartChecks(target));
+        }
+    }
+
+    /// Returns whether that changes the report.
+    fn set_port_closed(&mut self, index: usize, is_closed: bool) -> bool {
+        let reports = &mut self.report.readiness;
+        match (reports.iter().position(|report| report.closed_port() == Some(index)), is_closed) {
+            (None, true) => reports.push(ReadinessReport::of_closed_port(index)),
+            (Some(position), false) => _ = reports.remove(position),
+            _ => return false,
+        }
+        true
+    }
+
+    fn on_port_result(&mut self, index: usize, result: &ProbeResult, cx: &mut TaskContext<'_>) {
+        let is_closed = match result {
+            ProbeResult::Passed(_) => false,
+            ProbeResult::Failed(..) => true,
+            ProbeResult::Ignored | ProbeResult::NotRun(_) => return,
+        };
+        if self.set_port_closed(index, is_closed) {
+            self.report_results(cx);
+        }
     }
 
     /// Applies one check result to the report.
@@ -51,6 +77,7 @@ impl LocalTask {
             CheckKey::Health(index) => self.on_health_result(index, &app, since, result, cx.now),
             CheckKey::Readiness(index) => self.on_readiness_result(index, &app, result),
             CheckKey::Primary => return self.on_primary_result(result, cx),
+            CheckKey::Port(index) => return self.on_port_result(index, result, cx),
         };
         let is_urgent = results::verdict(&self.report, &app) != before;
         let (waited, pause) = (cx.now.millis_since(self.reported_at), results::pause_millis(&app));

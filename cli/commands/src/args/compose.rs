@@ -347,6 +347,9 @@ pub struct UpArgs {
     /// Stop waiting when a container could not be started this often, or has kept crashing for a minute; 0 means no limit.
     #[arg(long, default_value_t = Self::FAILURES_MAX, value_name = "N")]
     pub max_failures: u32,
+    /// Also wait until the new containers have served visitors for this long, and fail if these get errors.
+    #[arg(long, value_parser = super::duration, value_name = "TIME", conflicts_with = "no_wait")]
+    pub watch_visitors: Option<Duration>,
     /// Refused, with what to do instead.
     #[arg(long, aliases = ["abort-on-container-exit", "abort-on-container-failure"], hide = true)]
     #[arg(num_args = 0..=1, default_missing_value = "SERVICE", value_parser = attached)]

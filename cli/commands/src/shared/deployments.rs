@@ -17,15 +17,6 @@ pub fn created_apps(deployment: &DeploymentInfo) -> Vec<String> {
     actions.filter(|action| action.action == "StartApplication").map(|action| action.app.clone()).collect()
 }
 
-/// Says which apps are removed when a deployment is cancelled that has created these.
-pub fn removed_by_cancel(created: &[String]) -> String {
-    match created {
-        [] => String::new(),
-        [new] => format!(", which removes the new app {new}"),
-        several => format!(", which removes the {} new apps", several.len()),
-    }
-}
-
 /// Returns the failure for which a deployment has stopped until a person decides, as the deployment lists it among its waits.
 pub fn stopping_failure(deployment: &DeploymentInfo) -> Option<&WaitInfo> {
     deployment.waits.iter().flatten().find(|wait| wait.cause() == WaitKind::Failure && wait.needs_person)

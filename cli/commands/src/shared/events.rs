@@ -1,12 +1,11 @@
-//! Reads the event stream, for `clusterctl events` and for the ends of deployments.
+//! Reads the event stream for `clusterctl events`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context;
-use api::{DeploymentRef, StreamEvent};
 use base::cold::ColdCollect;
-use client::{BodyStream, MasterClient};
+use client::BodyStream;
 use futures_util::StreamExt;
 use serde_json::Value;
 
@@ -21,39 +20,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(25);
 
 /// Number of apps that are named of a deployment.
 const APPS_NAMED_MAX: usize = 3;
-/// Maximum time to find the last event of a deployment. Masters send the events that they have kept at once.
-const END_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Returns whether a deployment that is over was completed and not cancelled. `None` if the masters no longer have its last
-/// event, or do not send it in time.
-pub async fn ended_well(master: &MasterClient, deployment: &str) -> Option<bool> {
-    let path = "/v2/events?plan-format=light&event_type=deployment_success&event_type=deployment_failed";
-    let search = async {
-        // All kept events come, and then new ones: the event may reach the stream a little after the end shows elsewhere.
-        let resume = [("Last-Event-ID", "0".to_owned())];
-        let mut chunks = master.stream_with(path, "text/event-stream", &resume).await.ok()?;
-        let mut reader = EventReader::default();
-        while let Some(Ok(chunk)) = chunks.next().await {
-            let events = reader.push(&chunk).ok()?;
-            if let Some(end) = events.iter().find_map(|event| end_of(event, deployment)) {
-                return Some(end);
-            }
-        }
-        None
-    };
-    tokio::time::timeout(END_TIMEOUT, search).await.ok().flatten()
-}
-
-/// Returns whether an event says that the deployment was completed (`true`) or cancelled (`false`).
-fn end_of(event: &str, deployment: &str) -> Option<bool> {
-    let event: StreamEvent<DeploymentRef> = client::from_json(event).ok()?;
-    match &*event.event_type {
-        _ if event.fields.id != deployment => None,
-        "deployment_success" => Some(true),
-        "deployment_failed" => Some(false),
-        _ => None,
-    }
-}
 
 /// Parses an event stream and prints its events.
 #[derive(Default)]
@@ -156,15 +122,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn the_last_event_of_a_deployment_tells_how_it_ended() {
-        let end = |kind: &str, id: &str| end_of(&format!(r#"{{"eventType":"{kind}","id":"{id}"}}"#), "d");
-        assert_eq!(end("deployment_success", "d"), Some(true));
-        assert_eq!(end("deployment_failed", "d"), Some(false));
-        assert_eq!(end("deployment_success", "e"), None, "another deployment");
-        assert_eq!(end("gantry_events_missed", "d"), None);
-    }
 
     #[test]
     fn an_event_of_a_deployment_names_it_and_its_apps() {

@@ -1,6 +1,8 @@
 //! Releases: what a deployment says about itself, and `versions` and `rollback` for a whole group.
 
 use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
 
 use api::{
     DeploymentResult, ExpiryInfo, GroupRollback, ReleaseEffects, ReleaseList, ReleaseOrigin, ReleasePlan,
@@ -12,10 +14,10 @@ use serde_json::json;
 use super::ids::url_segment;
 use super::listing::{Listing, parse};
 use super::plan;
-use super::wait::AcceptedChange;
-use crate::args::{Output, ReleaseArgs};
+use super::wait::{AcceptedChange, ServiceLines, wait_for_services};
+use crate::args::{Output, ReleaseArgs, WaitArgs};
 use crate::host::git;
-use crate::output::table::{age, in_one_unit, table, text};
+use crate::output::table::{age, in_one_unit, print_json, table, text};
 use crate::output::terminal;
 
 /// Returns the parameters, from a leading `&` on, that make a change a release of the file or directory `source`.
@@ -117,14 +119,15 @@ pub async fn list(master: &MasterClient, output: Output, group: &str) -> anyhow:
     })
 }
 
-/// Returns a group to a release, or only prints what that would change.
+/// Returns a group to a release and waits for that, or only prints what that would change.
 pub async fn roll_back(
     master: &MasterClient,
     output: Output,
     group: &str,
     release: Option<String>,
     only_plans: bool,
-) -> anyhow::Result<Option<AcceptedChange>> {
+    wait: &WaitArgs,
+) -> anyhow::Result<ExitCode> {
     let to =
         |release: Option<String>| release.map(|it| format!("&to={}", url_segment(&it))).unwrap_or_default();
     // A release describes the whole group, so it supersedes any deployment of it.
@@ -143,18 +146,60 @@ pub async fn roll_back(
     if only_plans {
         terminal::print_error(&format!("{group} would roll back to release {}", text(number)));
         Listing::of(output, planned, |plan| plan::lines(&plan))?.print()?;
-        print_effects(&effects, true);
-        return Ok(None);
+        print_effects_of_rollback(effects, true);
+        return Ok(ExitCode::SUCCESS);
     }
+    if !effects.changed_secrets.is_empty() {
+        let names = effects.changed_secrets.join(", ");
+        let question = format!(
+            "These secrets return to their earlier values, also for later releases: {names}. Go on? [y/N]"
+        );
+        anyhow::ensure!(super::question::confirm(&question).await?, "nothing was changed");
+    }
+
     let to = to(number.map(|number| number.to_string()).or(release));
     let path = format!("{}?force=true{to}{}", releases_path(group), query(&ReleaseArgs::default(), None));
     let GroupRollback { version, deployment_id, release, apps, removed } =
         master.call(Method::POST, &path, None).await?;
     terminal::print_error(&format!("{group} rolls back to release {release}; no data is rolled back"));
     removed.iter().for_each(|app| terminal::print_error(&format!("{app} was added since, and is removed")));
-    print_effects(&effects, false);
+    print_effects_of_rollback(effects, false);
     let answer = DeploymentResult { version, deployment_id };
-    Ok(Some(AcceptedChange::of_many(&answer, group.to_owned(), apps, removed)))
+    let change =
+        AcceptedChange::of_many(&answer, group.to_owned(), apps, removed).of_project(group, Duration::ZERO);
+
+    let lines = ServiceLines::new(change.apps.iter().map(|id| (&**id, id.rsplit('/').next().unwrap_or(id))));
+    let report = wait_for_services(master, change, lines, wait, 0).await?;
+    if output == Output::Json {
+        print_json(&report.json())?;
+    }
+    warn_of_later_variables(master, group, &known(master, group).await, release).await;
+    Ok(if report.has_succeeded() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// A rollback leaves the project's variables, so the next `up` would deploy a bad value again.
+async fn warn_of_later_variables(master: &MasterClient, group: &str, list: &ReleaseList, number: u64) {
+    let Some(release) = list.releases.iter().find(|release| release.origin.number == number) else { return };
+    let Ok(project) = master.get::<api::ProjectInfo>(&format!("/v1/projects{}", list.group)).await else {
+        return;
+    };
+
+    let later = project.variables.iter().filter(|variable| variable.changed_at > Some(release.version));
+    let names = Vec::from_iter(later.map(|variable| &*variable.name));
+    if !names.is_empty() {
+        terminal::print_error(&format!(
+            "these variables of {group} were set after release {number}, and the next `up` deploys their new values again: {}",
+            names.join(", ")
+        ));
+    }
+}
+
+fn print_effects_of_rollback(mut effects: ReleaseEffects, only_plans: bool) {
+    let returns = if only_plans { "would return" } else { "returns" };
+    for name in std::mem::take(&mut effects.changed_secrets) {
+        terminal::print_error(&format!("the secret {name} {returns} to its earlier value"));
+    }
+    print_effects(&effects, only_plans);
 }
 
 /// Prints what changes besides the apps.

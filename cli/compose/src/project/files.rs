@@ -135,10 +135,11 @@ impl<'a> ProjectReader<'a> {
         stored::of_file(&self.options.stored, Some(relative).filter(|file| *file != Path::new(".env")))
     }
 
-    /// Returns the variables of one env file alone.
+    /// Returns the variables of one env file. As in a release, they may refer to the cluster's.
     pub fn variables_of(&mut self, path: &Path) -> ComposeResult<VariableMap> {
         let (text, mut defined) = (self.text(path, true, None)?.unwrap_or_default(), VariableMap::new());
-        self.tally.read_env_file(&text, &self.start_of(path, 0), false, &[], &mut defined)?;
+        let known = stored::of_file(&self.options.stored, None);
+        self.tally.read_import(&text, &self.start_of(path, 0), &known, &mut defined)?;
         Ok(defined)
     }
 

@@ -105,6 +105,29 @@ impl ReadingTally {
         outer: &[&VariableMap],
         defined: &mut VariableMap,
     ) -> ComposeResult {
+        self.read_lines(text, file, if is_raw { EnvSyntax::Raw } else { EnvSyntax::Usual }, outer, defined)
+    }
+
+    /// Reads an env file that is to be stored. Its own variables win over the `stored` ones, which they are to replace.
+    pub fn read_import(
+        &mut self,
+        text: &str,
+        file: &Position,
+        stored: &VariableMap,
+        defined: &mut VariableMap,
+    ) -> ComposeResult {
+        self.read_lines(text, file, EnvSyntax::Import, &[stored], defined)
+    }
+
+    fn read_lines(
+        &mut self,
+        text: &str,
+        file: &Position,
+        syntax: EnvSyntax,
+        outer: &[&VariableMap],
+        defined: &mut VariableMap,
+    ) -> ComposeResult {
+        let is_raw = syntax == EnvSyntax::Raw;
         let (mut at, mut rest, mut counted) = (Position { line: 1, ..file.clone() }, text, 0);
         loop {
             rest = rest.trim_start();
@@ -119,8 +142,13 @@ impl ReadingTally {
                 rest = next_lines;
                 continue;
             }
-            let separator = line.find(|c| c == '=' || (c == ':' && !is_raw));
-            let name = env_name(&line[..separator.unwrap_or(line.len())], is_raw, &at)?;
+            let (separator, name) = match listed_key(line) {
+                Some(key) if syntax == EnvSyntax::Import => (Some(key.len()), key),
+                _ => {
+                    let separator = line.find(|c| c == '=' || (c == ':' && !is_raw));
+                    (separator, env_name(&line[..separator.unwrap_or(line.len())], is_raw, &at)?)
+                }
+            };
             let at = Position { key: excerpt(name).into(), ..at.clone() };
             let written = separator.map(|separator| &rest[separator + 1..]);
             rest = next_lines;
@@ -131,7 +159,8 @@ impl ReadingTally {
                     let template;
                     (template, rest) = env_value(written)
                         .ok_or_else(|| at.error("the quote at the start of the value is not closed"))?;
-                    let sources: Vec<_> = outer.iter().copied().chain([&*defined]).collect();
+                    let mut sources = outer.to_vec();
+                    sources.insert(if syntax == EnvSyntax::Import { 0 } else { outer.len() }, defined);
                     Some(self.interpolate(&template, &sources, &at)?)
                 }
             };
@@ -141,6 +170,24 @@ impl ReadingTally {
             }
         }
     }
+}
+
+/// How the lines of an env file are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EnvSyntax {
+    Usual,
+    /// Without quotes and references.
+    Raw,
+    /// Also as `compose env list --values` writes them.
+    Import,
+}
+
+/// Returns the key of a line such as `db.env:USER="shop"`. Without the quote, that could be a variable with a colon for its `=`.
+fn listed_key(line: &str) -> Option<&str> {
+    let (key, value) = line.split_once('=')?;
+    let (file, name) = key.rsplit_once(':')?;
+    let is_name = !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c));
+    (is_name && !file.is_empty() && !file.contains([':', '"', '\'']) && value.starts_with('"')).then_some(key)
 }
 
 fn split_name(text: &str) -> (&str, &str) {

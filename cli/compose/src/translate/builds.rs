@@ -28,7 +28,7 @@ const OPTIONS: &[(&str, &str)] = &[
 ];
 
 /// An image that the local Docker builds.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageBuild {
     /// Its name.
     pub image: String,

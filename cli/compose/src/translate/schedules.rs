@@ -1,7 +1,7 @@
 //! `x-schedule`, which makes a service a command that runs at certain times.
 
 use spec::app::{AppRestart, AppSchedule, RestartPolicy};
-use spec::job::cron::{Cron, time_zone};
+use spec::job::cron::{Cron, InvalidCron, time_zone};
 
 use super::definition::UpgradeStrategy;
 use super::draft::AppDraft;
@@ -24,11 +24,21 @@ pub(super) fn read(draft: &mut AppDraft<'_>, dependents: &[String]) -> Option<bo
         setting.get("timezone").reject("must be a time zone, such as Europe/Berlin");
     }
     let Ok(cron) = expanded(text).parse::<Cron>() else {
-        written.reject(
-            "must be minute, hour, day, month and weekday, such as \"30 4 * * *\", or a word such as @daily",
-        );
+        written.reject(format_args!(
+            "must be minute, hour, day, month and weekday, such as \"30 4 * * *\", or a word such as @daily: {}",
+            InvalidCron::reason_for(text)
+        ));
         return None;
     };
+    if let [first, rest @ .., last] = &Vec::from_iter(text.split_whitespace())[..]
+        && rest.len() == 4
+    {
+        let rest = rest.join(" ");
+        written.warn(format_args!(
+            "has six fields, and runs at \"{first} {rest}\" in the year {last}. If the first field is for seconds, as in Ofelia \
+             and Spring, write \"{rest} {last}\""
+        ));
+    }
     if matches!(Vec::from_iter(text.split_whitespace())[..], [_, _, day, _, weekday] if day != "*" && weekday != "*")
     {
         written.warn("runs only if both the day of the month and the weekday match, unlike in a crontab");

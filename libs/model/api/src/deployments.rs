@@ -97,3 +97,18 @@ described_objects! {
         pub until: Option<Timestamp>,
     }
 }
+
+impl WaitInfo {
+    /// Whether a deployment has stopped until a person decides how it goes on.
+    pub fn is_decision(&self) -> bool {
+        matches!(self.cause(), crate::WaitKind::Failure | crate::WaitKind::Promotion)
+    }
+
+    /// Returns the reason, and what a person has to do. The choices of a decision are left to the outcome of the change.
+    pub fn reason_and_advice(&self) -> String {
+        match &self.advice {
+            Some(advice) if !self.is_decision() => format!("{}; to do: {advice}", self.reason),
+            _ => self.reason.clone(),
+        }
+    }
+}

@@ -58,6 +58,19 @@ described_objects! {
         pub given_up: Vec<String>,
     }
 
+    /// How far the reboot of a machine is.
+    pub struct RebootAnswer {
+        /// In this order: `checked`, `moving`, `draining`, `stopping`, `mirroring`, `drained`, `ready`, `returned`, `sound`,
+        /// `recovering`, `done`. At `ready` the client reboots the machine, and goes on once it has booted.
+        pub stage: Keyword,
+        /// Why the stage has not changed.
+        pub waits_for: Option<String>,
+        /// What has happened in this step, if it is worth telling.
+        pub news: Option<String>,
+        /// The body of the next request.
+        pub progress: serde_json::Value,
+    }
+
     /// What the loss of each machine would do.
     pub struct ForecastList {
         pub forecasts: Vec<MachineForecast>,

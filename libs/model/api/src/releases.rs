@@ -22,6 +22,10 @@ described_objects! {
         pub protected: Option<String>,
         /// Whether all masters take `PUT /v1/release`.
         pub takes_releases: bool,
+        /// Whether a release may have `start`.
+        pub starts_services: bool,
+        /// What the last release from a client had as its parameter `notices`.
+        pub notices: String,
     }
 
     /// Who has made a release, from what, and why.
@@ -89,6 +93,9 @@ described_objects! {
         #[serde(skip_serializing_if = "Option::is_none")]
         pub secrets: Option<Vec<ReleasedSecret>>,
         pub images: Vec<ReleasedImage>,
+        /// The ids of the apps whose stopped containers start again, in the order of their dependencies.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub start: Vec<String>,
     }
 
     /// The value of a secret in a release.

@@ -41,7 +41,18 @@ states! {
     }
     WaitKind of WaitInfo.cause {
         Failure = "failure", Promotion = "promotion", Placement = "placement", Infeasible = "infeasible", Ports = "ports",
-        LaunchDelay = "launchDelay", Start = "start", Health = "health", OldTask = "oldTask", End = "end",
+        LaunchDelay = "launchDelay", Start = "start", Health = "health", Readiness = "readiness", OldTask = "oldTask", End = "end",
+    }
+    OutcomePhase of OutcomeInfo.phase {
+        Running = "running", Succeeded = "succeeded", Paused = "paused", Failed = "failed",
+    }
+    AppProgress of AppOutcome.state {
+        Waiting = "waiting", Starting = "starting", Restarting = "restarting", Stopping = "stopping",
+        Unreachable = "unreachable", Superseded = "superseded", Failed = "failed",
+    }
+    RebootStage of RebootAnswer.stage {
+        Checked = "checked", Draining = "draining", Drained = "drained", Ready = "ready", Returned = "returned",
+        Sound = "sound", Done = "done",
     }
     AgentPresence of AgentDetails.presence {
         Connected = "connected", Lost = "lost",

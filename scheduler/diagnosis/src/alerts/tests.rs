@@ -49,6 +49,20 @@ fn the_end_of_an_outage_is_not_sent_during_the_next_one() {
 }
 
 #[test]
+fn each_rollback_is_sent_at_once_and_only_once() {
+    let [first, second] = [1, 2].map(|at| {
+        [Problem {
+            cause: ProblemCause::RolledBack,
+            since: Some(Timestamp::from_millis(at)),
+            ..of_app("/a", Severity::Warning)
+        }]
+    });
+    assert_eq!(due(&[], &[(0, &first)]), [1, 0]);
+    assert_eq!(due(&first, &[(0, &first), (60, &first)]), [0, 0]);
+    assert_eq!(due(&first, &[(0, &second)]), [1, 0]);
+}
+
+#[test]
 fn a_known_problem_is_sent_again_only_when_it_becomes_critical() {
     let [critical, warning, notice] =
         [Severity::Critical, Severity::Warning, Severity::Notice].map(|severity| [of_app("/a", severity)]);

@@ -38,21 +38,20 @@ pub(super) fn find<'a>(
 ) -> Option<VisitorErrors> {
     let (mut since, mut count, mut requests, mut errors) = (now, 0, 0.0, 0.0);
     let mut until = None;
+    // The errors have begun in the course of the earliest point, which would make their share too low.
+    let mut share = 0.0;
     for point in points {
         if since.millis_since(point.at) > IDLE_MILLIS_MAX || point.errors < BAD_SHARE * point.requests {
             break;
         }
         if point.requests > 0.0 {
+            share = errors / f32::max(requests, f32::MIN_POSITIVE);
             (since, until, count) = (point.at, until.or(Some(point.at)), count + 1);
             (requests, errors) = (requests + point.requests, errors + point.errors.min(point.requests));
         }
     }
     let is_lasting = count >= POINTS_MIN && (errors * step_millis as f32 / 1000.0).round() >= ERRORS_MIN;
-    is_lasting.then_some(VisitorErrors {
-        since,
-        until: until?,
-        percent: (100.0 * errors / requests).round() as u8,
-    })
+    is_lasting.then_some(VisitorErrors { since, until: until?, percent: (100.0 * share).round() as u8 })
 }
 
 #[cfg(test)]
@@ -79,7 +78,8 @@ mod tests {
     fn errors_are_a_problem_while_they_last() {
         let (good, bad, idle, unknown) = ((75.0, 0.0), (75.0, 75.0), (0.0, 0.0), (f32::NAN, f32::NAN));
         assert_eq!(judged(&[good, bad]), None);
-        assert_eq!(judged(&[good, bad, (75.0, 15.0)]), Some((1, 60)));
+        assert_eq!(judged(&[good, bad, bad, (75.0, 15.0)]), Some((1, 60)));
+        assert_eq!(judged(&[good, (75.0, 30.0), bad]), Some((1, 100)), "they began within a point");
         assert_eq!(judged(&[bad, bad, unknown, idle]), Some((0, 100)));
         assert_eq!(judged(&[bad, bad, good]), None);
         assert_eq!(judged(&[&[bad, bad][..], &[idle; 41]].concat()), None);

@@ -101,6 +101,7 @@ impl<'a> KnownCauses<'a> {
         // The worst ones come last, and replace the others.
         for (at, problem) in problems.iter().enumerate().rev() {
             match (problem.kind, problem.cause) {
+                (_, ProblemCause::RolledBack) => {}
                 (_, ProblemCause::CutOff) => known.cut_off = Some(at),
                 _ if is_acme_off(problem) => known.acme_off = Some((at, &problem.name)),
                 (_, ProblemCause::AgentSilent | ProblemCause::AgentLost) => {

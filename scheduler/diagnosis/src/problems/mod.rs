@@ -18,6 +18,7 @@ mod mirrors;
 mod missing_agents;
 mod problem;
 mod problem_times;
+mod rollbacks;
 mod scheduled;
 mod silent_tasks;
 mod store;
@@ -46,8 +47,11 @@ pub use log::{ProblemChange, ProblemLog};
 pub use masters::no_leader;
 pub use problem::{Problem, ProblemCause, ProblemKind, Severity};
 pub use problem_times::ProblemTimes;
+pub(crate) use rollbacks::overtaken_rollbacks;
+pub use rollbacks::standing_rollbacks;
 pub use silent_tasks::{SilentCounts, SilentTasks};
 pub use visitors::rollbacks_for_visitors;
+pub(crate) use visitors::{SUSPECT_MILLIS, WORSE_PERCENT};
 pub use volumes::changed_files;
 
 /// Time that tasks may take to start, to become healthy or to end before it counts as a problem.
@@ -110,6 +114,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(apps)
         .chain(ingress::problems(view))
         .chain(visitors::problems(view))
+        .chain(standing_rollbacks(state))
         .chain(scheduled::problems(view))
         .chain(jobs)
         .chain(store::problems(view))

@@ -154,6 +154,8 @@ pub enum ProblemCause {
     HookJob,
     /// Tasks of an app serve, but it has no primary, or no majority of its members.
     Replication,
+    /// The masters have taken a release back.
+    RolledBack,
 }
 
 impl ProblemCause {
@@ -211,6 +213,7 @@ impl ProblemCause {
             Self::Forecast => "app would not survive the loss of its machine",
             Self::HookJob => "the hook job does not exist",
             Self::Replication => "app has no primary or no majority",
+            Self::RolledBack => "a release was rolled back",
             Self::Failover => "volume has failed over",
             Self::Mirror => "mirror of a volume is behind or is needed",
             Self::CopySetAside => "copy of a volume waits for a decision",
@@ -257,6 +260,7 @@ impl Problem {
             (ProblemCause::Forecast, _) => "clusterctl machines forecast".to_owned(),
             (ProblemCause::MemoryShort, _) => "clusterctl machines".to_owned(),
             (ProblemCause::HookJob, _) => "clusterctl ingress show".to_owned(),
+            (ProblemCause::RolledBack, _) => format!("clusterctl releases list {name}"),
             (ProblemCause::RouteNotServed, _) => format!("clusterctl routes {name}"),
             (ProblemCause::VisitorErrors | ProblemCause::ScheduledRun, _) => {
                 format!("clusterctl logs {name} --tail 50")

@@ -9,8 +9,7 @@ use base::time::Timestamp;
 use spec::task::volumes::VolumeKey;
 use state::agent_condition::ObservedConditions;
 use state::{
-    AppEntry, Deploy, GroupDeploy, GroupRelease, GroupRequest, Presence, PutApp, ReleaseNote, ReleaseParts,
-    State,
+    AppEntry, Deploy, GroupDeploy, GroupRelease, GroupRequest, Presence, PutApp, ReleaseParts, State,
 };
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
@@ -20,7 +19,7 @@ use crate::measured::volume_copies::VolumeFinding;
 use crate::reasons::ProblemReason;
 
 /// Errors that begin this soon after a release are put down to it. Its tasks have to start, and a visitor has to come.
-const SUSPECT_MILLIS: u64 = 600_000;
+pub(crate) const SUSPECT_MILLIS: u64 = 600_000;
 /// Time from the loss of a machine in which its visitors' errors are measured.
 const NOTICED_MILLIS: u64 = 60_000;
 /// Time from the end of an outage in which apps reconnect, and its last errors are measured.
@@ -28,7 +27,7 @@ const RECOVERY_MILLIS: u64 = 45_000;
 /// From this share of errors on, the app counts as down.
 const DOWN_PERCENT: u8 = 90;
 /// From this share on, a release is clearly worse than the one before, which had less than a tenth.
-const WORSE_PERCENT: u8 = 25;
+pub(crate) const WORSE_PERCENT: u8 = 25;
 
 pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     view.failing_routes.iter().filter_map(move |(id, errors)| {
@@ -177,7 +176,8 @@ pub fn rollbacks_for_visitors(
             && changed.iter().all(|entry| has_settled(entry))
     };
     let rollback = |entry: &Arc<AppEntry>, errors: &VisitorErrors| {
-        let message = format!("{}% of the requests to {} got an error", errors.percent, entry.app.id);
+        let cause = format!("{}% of the requests to {} got an error", errors.percent, entry.app.id);
+        let note = |to: Option<u64>| state.note_of_rollback(to, &entry.app.id, &cause);
         // After an outage a person decides: the data may be what is wrong.
         match suspect(state, agents, findings, entry, errors.since, false, now)? {
             Suspect::Release(group, release) => {
@@ -185,8 +185,7 @@ pub fn rollbacks_for_visitors(
                     state.apps_below(group.as_str()).filter(|it| last_change(state, it) == release.version);
                 let is_judged = release.returns_to.is_none() && is_judged(&Vec::from_iter(changed));
                 let target = state.previous_release(&group, now).filter(|_| is_judged)?;
-                let message = format!("Roll back to release {}: {message}", target.number);
-                let note = ReleaseNote { message, ..ReleaseNote::default() };
+                let note = note(Some(target.number));
                 Some((group.to_string(), state.rollback_to(&group, target, new_id(), note, true)?))
             }
             Suspect::Change => {
@@ -198,7 +197,7 @@ pub fn rollbacks_for_visitors(
                 Arc::make_mut(&mut earlier).instances = entry.app.instances;
                 state.keep_passwords(&mut earlier);
                 let put = vec![PutApp::replacing_current(state, earlier)];
-                let note = ReleaseNote { message: format!("Roll back: {message}"), ..ReleaseNote::default() };
+                let note = note(None);
                 let change = GroupDeploy {
                     deploy: Deploy { force: true, put, ..Deploy::new(new_id()) },
                     request: GroupRequest::ReturnApps,

@@ -40,7 +40,7 @@ pub enum MirrorProblem {
     #[error("its data is missing on its machine. If you cannot mount its disk again, {0}")]
     Missing(Recovery),
     #[error(
-        "it failed over at {at}. Writes between {from} and then may exist only on its former machine. To get at them, start that \
+        "it failed over at {at}. Writes between {from} and the failover may exist only on its former machine. To get at them, start that \
          again: `clusterctl volumes` then lists its copy"
     )]
     FailedOver { from: Timestamp, at: Timestamp },

@@ -209,6 +209,8 @@ pub enum ProblemReason {
         "{percent}% of its requests get an error since {change}; `clusterctl rollback {target}` undoes that"
     )]
     ErrorsSinceChange { percent: u8, change: String, target: String },
+    #[error("{what} was rolled back: {why}. Correct that before you deploy it again")]
+    RolledBack { what: String, why: String },
     #[error("the leader cannot resolve this name; to do: add a DNS record for an ingress, such as {ingress}")]
     HostUnresolved { ingress: std::net::IpAddr },
     #[error(

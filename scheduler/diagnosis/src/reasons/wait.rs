@@ -132,6 +132,8 @@ pub enum WaitReason {
     },
     #[error("the task is not ready{}", after(": its readiness check got status ", .status))]
     NotReady { status: Option<u16> },
+    #[error("the new task gets no visitors yet: {0}")]
+    PortClosed(String),
     #[error("the new task has to stay healthy and ready for {0} s before the deployment continues")]
     Watched(u64),
     #[error("the canary runs alongside the old tasks until it is promoted")]

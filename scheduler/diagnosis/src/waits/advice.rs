@@ -153,6 +153,9 @@ pub(super) fn for_wait(
             Some(CheckFault::Rejected) => Advice::CorrectHealthCheck { may_start: true },
             None => is_unhealthy.then_some(Advice::CorrectHealthCheck { may_start: false })?,
         },
+        WaitCause::Readiness if matches!(wait.reason, crate::reasons::WaitReason::PortClosed(_)) => {
+            return None;
+        }
         WaitCause::Readiness if is_unhealthy => Advice::CorrectReadinessCheck,
         WaitCause::LaunchDelay | WaitCause::Start | WaitCause::End if is_late => match is_shown_with_app {
             true => Advice::LookAtShownTasks,

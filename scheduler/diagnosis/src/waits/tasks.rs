@@ -167,6 +167,9 @@ fn cause_of(state: &State, task: &Task) -> Option<(WaitCause, WaitReason, Timest
         Condition::Running if !task.is_healthy() => {
             (WaitCause::Health, health_reason(task), unhealthy_since(task, state.now))
         }
+        Condition::Running if let Some(complaint) = task.awaited_port() => {
+            (WaitCause::Readiness, WaitReason::PortClosed(complaint.to_owned()), since)
+        }
         Condition::Running if !task.passes_readiness_checks() => {
             let failed = task.readiness.iter().find(|report| !report.ready);
             let status = failed.and_then(|report| report.last_response.as_ref()).map(|(status, ..)| *status);

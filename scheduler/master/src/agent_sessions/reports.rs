@@ -142,7 +142,11 @@ fn truncated(mut report: TaskReport) -> TaskReport {
         last_failure_cause.iter_mut().for_each(|cause| truncate_text(cause, REPORT_TEXT_BYTES_MAX));
     }
     report.readiness.retain(|result| result.name.len() <= REPORT_TEXT_BYTES_MAX);
+    let mut closed = Vec::from_iter(report.readiness.extract_if(.., |result| result.closed_port().is_some()));
+    truncate_list(&mut closed, ReadinessReport::CLOSED_PORTS_MAX);
+    closed.iter_mut().for_each(|result| result.last_response = None);
     truncate_list(&mut report.readiness, READINESS_CHECKS_MAX);
+    report.readiness.append(&mut closed);
     for ReadinessReport { last_response, .. } in &mut report.readiness {
         if let Some((_, kind, body)) = last_response {
             truncate_text(kind, REPORT_TEXT_BYTES_MAX);

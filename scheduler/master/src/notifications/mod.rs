@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::ids::AppId;
+use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use diagnosis::alerts::AlertTimers;
 use state::{ActionKind, AlertCommand, Command, Event, INCIDENT_DELAY_SECONDS, RunOutcome, State};
@@ -91,8 +91,17 @@ fn take_proven(unproven: &mut Unproven, state: &State, now: Timestamp) -> Vec<(A
 fn announce(cluster: &MasterContext, event: &Event, unproven: &mut Unproven) {
     match event {
         Event::DeploymentDone { deployment } => {
-            let kind = if deployment.reverts.is_some() { NewsKind::RolledBack } else { NewsKind::Released };
+            let state = cluster.state();
             for action in deployment.actions() {
+                let releases = state.releases_of_group(&GroupId::of_app(&action.app));
+                let release = releases.iter().rfind(|release| release.version == deployment.version);
+                let goes_back =
+                    release.is_some_and(|release| release.returns_to.is_some() || release.is_automatic());
+                let kind = if goes_back || deployment.reverts.is_some() {
+                    NewsKind::RolledBack
+                } else {
+                    NewsKind::Released
+                };
                 if matches!(action.kind, ActionKind::StartApplication | ActionKind::RestartApplication) {
                     unproven.insert(action.app.clone(), (deployment.version, kind));
                 }

@@ -9,6 +9,7 @@ mod indexed;
 mod machines;
 mod members;
 mod migrate;
+mod outcomes;
 mod per_agent;
 mod pods;
 mod pre_pulls;
@@ -65,6 +66,8 @@ pub(crate) struct TestCluster {
     pub(crate) failing_commands: BTreeSet<String>,
     /// Commands of tasks that run, and fail their health checks.
     pub(crate) unhealthy_commands: BTreeSet<String>,
+    /// Names of the ports on which no task listens.
+    pub(crate) closed_ports: BTreeSet<String>,
     /// Apps whose tasks never get past staging.
     pub(crate) hanging: BTreeSet<AppId>,
     /// Apps whose tasks run but fail their health checks.
@@ -96,6 +99,7 @@ impl TestCluster {
             failure_message: String::new(),
             failing_commands: BTreeSet::new(),
             unhealthy_commands: BTreeSet::new(),
+            closed_ports: BTreeSet::new(),
             hanging: BTreeSet::new(),
             unhealthy: BTreeSet::new(),
             unready: BTreeSet::new(),
@@ -304,7 +308,11 @@ impl TestCluster {
             message,
             health: if is_up { checks.map(health).collect() } else { Vec::new() },
             readiness: if is_up {
-                task.app.readiness_checks.iter().map(|check| ready(&check.name)).collect()
+                let ports = task.app.ports().into_iter().enumerate();
+                let closed =
+                    ports.filter(|(_, port)| port.name.is_some_and(|it| self.closed_ports.contains(it)));
+                let closed = closed.map(|(index, _)| ReadinessReport::of_closed_port(index));
+                task.app.readiness_checks.iter().map(|check| ready(&check.name)).chain(closed).collect()
             } else {
                 Vec::new()
             },

@@ -74,8 +74,15 @@ impl RestrictedCluster {
     /// Returns the release that a change of apps is to be. While masters are too old to record it, only an expiry is worth a
     /// refusal.
     pub fn release(&self) -> Result<Option<state::ReleaseRequest>, String> {
-        let is_recorded = || self.master.state().feature_level().since_0_5();
-        Ok(self.release.clone()?.filter(|release| release.lifetime.is_some() || is_recorded()))
+        let level = self.master.state().feature_level();
+        let mut release =
+            self.release.clone()?.filter(|release| release.lifetime.is_some() || level.since_0_5());
+        if let Some(release) = &mut release
+            && !level.since_0_7()
+        {
+            release.note.notices.clear();
+        }
+        Ok(release)
     }
 
     /// Whether changes that Marathon rejects have to be rejected for this client.

@@ -210,6 +210,21 @@ impl EventBuffer {
         applied.take(count).collect()
     }
 
+    /// Returns the entries with events from a time on, the newest first.
+    pub fn since(&self, time: base::time::Timestamp) -> Vec<Arc<AppliedEntry>> {
+        let kept = lock(&self.kept);
+        let applied = kept.items.iter().rev().filter_map(|(item, _)| match &**item {
+            Item::Entry(entry) => Some(&entry.applied),
+            Item::Api(_) => None,
+        });
+        applied.take_while(|entry| entry.at >= time).cloned().collect()
+    }
+
+    /// Whether the buffer has heard of the log entry with this index. It does a moment after the state shows it.
+    pub fn has_heard(&self, index: u64) -> bool {
+        lock(&self.kept).tip >= index
+    }
+
     /// Returns a batch of the events of the entry at `position` in Marathon's format, as far as clients of `group` see them:
     /// see [`event::sse_events`]. The first stream that needs these events converts them for all streams whose clients see the
     /// same. All streams hear of an entry at the same moment, so the others wait for the result.

@@ -77,6 +77,8 @@ pub(crate) struct SharedContext {
     pub refusals: Arc<RefusalRecorder>,
     /// Locked while a policy or a quota is changed or the first CA is created: each follows from what is there.
     pub access_changes: Arc<tokio::sync::Mutex<()>>,
+    /// The apps whose stopped containers a release has yet to start.
+    pub starting: Arc<std::sync::Mutex<std::collections::BTreeSet<base::ids::AppId>>>,
     /// Cancelled when the master shuts down, which ends every open stream.
     pub shutdown: CancellationToken,
 }
@@ -148,6 +150,7 @@ impl ApiContext {
             features_with_secrets: Arc::new(features),
             refusals: Arc::default(),
             access_changes: Arc::default(),
+            starting: Arc::default(),
             shutdown,
         };
         Arc::new(Self { cluster: RestrictedCluster::own(cluster), shared: Arc::new(shared) })

@@ -104,7 +104,11 @@ pub(crate) async fn drain(api: &ApiContext, request: &ApiRequest, id: &str) -> A
     Ok(response::with_warnings(schedule(api, request, id, change).await?, &staying))
 }
 
-async fn stop_needed_members(api: &ApiContext, agent: AgentId, drain: SchedulingChange) -> ApiResult<()> {
+pub(super) async fn stop_needed_members(
+    api: &ApiContext,
+    agent: AgentId,
+    drain: SchedulingChange,
+) -> ApiResult<()> {
     let (state, conditions) = (api.cluster.state(), api.cluster.observed_conditions());
     let is_silent = |task: &Task| conditions.silent_seconds(&task.agent).is_some();
     let needed = state.tasks_on(&agent).filter(|task| state.majority_needing(task, is_silent).is_some());

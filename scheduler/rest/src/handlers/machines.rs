@@ -31,7 +31,7 @@ async fn all(api: &ApiContext) -> ApiResult<MachineList> {
     Ok(machine_list(&api.cluster.state(), &api.cluster.measured(), &masters))
 }
 
-fn find(all: &MachineList, name: &str) -> ApiResult<MachineInfo> {
+pub(super) fn find(all: &MachineList, name: &str) -> ApiResult<MachineInfo> {
     match all.named(name)[..] {
         [machine] => Ok(machine.clone()),
         [] => Err(ApiError::not_found(format!("Machine '{name}' does not exist"))),

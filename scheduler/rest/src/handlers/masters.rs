@@ -87,15 +87,21 @@ pub(crate) async fn abdicate(api: &ApiContext, request: &ApiRequest) -> ApiResul
     let to = to.map(|id_or_name| find_master(&masters, id_or_name)).transpose()?;
     let leads_already = to.is_some_and(|to| masters.iter().any(|master| master.id == to && master.leader));
     if !leads_already {
-        api.cluster.record_change().await;
-        let transferring = async { Ok(api.cluster.unrestricted().transfer_leadership(to).await) };
-        match changes::with_timeout::<_, ApiError>(transferring).await? {
-            // Another master leads already, as was requested. The request must not be sent to that master as well.
-            Err(MembershipError::Command(CommandError::NotLeader)) if to.is_none() => {}
-            result => result?,
-        }
+        hand_over(api, to).await?;
     }
     Ok(response::ok(&Confirmation { message: "Leadership abdicated".to_owned(), details: Some(Vec::new()) }))
+}
+
+/// Lets this master lead, or any other.
+pub(super) async fn hand_over(api: &ApiContext, to: Option<base::ids::MasterId>) -> ApiResult<()> {
+    api.cluster.record_change().await;
+    let transferring = async { Ok(api.cluster.unrestricted().transfer_leadership(to).await) };
+    match changes::with_timeout::<_, ApiError>(transferring).await? {
+        // Another master leads already, as was requested. The request must not be sent to that master as well.
+        Err(MembershipError::Command(CommandError::NotLeader)) if to.is_none() => {}
+        result => result?,
+    }
+    Ok(())
 }
 
 /// Finds a master by its id or its name. Two masters can have the same name while one that lost its disk is

@@ -6,6 +6,7 @@ use api::ReleaseDocument;
 use axum::http::StatusCode;
 use base::ids::AppId;
 use bytes::Bytes;
+use diagnosis::changes::container_starts::{ContainerStarts, has_ended};
 use serde_json::Value;
 use spec::app::App;
 use spec::limits::APPS_PER_CHANGE_MAX;
@@ -20,7 +21,7 @@ use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
 
 /// With `name` the apps are a set, as for `PUT /v1/apply`.
-pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiResult {
+pub(crate) async fn put(api: &Arc<ApiContext>, request: &ApiRequest, body: &Bytes) -> ApiResult {
     let JsonDocument { json, is_large } = JsonDocument::parse(request, body)?;
     let document = read(json)?;
     let set = request.query.get("name").map(|_| ApplySet::of(request)).transpose()?;
@@ -46,6 +47,8 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes) ->
     }
     let remove = document.remove.iter().map(|id| AppId::parse(id).map_err(|_| ApiError::no_app(id)));
     let remove = remove.collect::<ApiResult<Vec<_>>>()?;
+    let start = document.start.iter().map(|id| AppId::parse(id).map_err(|_| ApiError::no_app(id)));
+    let start = start.collect::<ApiResult<Vec<_>>>()?;
     let given = document.secrets.as_deref().unwrap_or_default();
     let _changing = if given.is_empty() { None } else { Some(api.access_changes.lock().await) };
     let secrets = secret_values::of_release(api, given)?;
@@ -77,15 +80,33 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes) ->
             "The secret {name} has a newer value, so nothing was changed"
         )));
     } else {
-        let (accepted, ()) =
-            changes::deploy_validated(api, force, is_large, |state| Ok((change(state)?, ()))).await?;
+        let starts = ContainerStarts::of(&api.cluster.state(), &start);
+        let compute = |state: &State| Ok((with_restarts(state, change(state)?, &start), ()));
+        let (accepted, ()) = changes::deploy_validated(api, force, is_large, compute).await?;
+        super::release_starts::begin(api, starts);
         response::deployment(StatusCode::OK, accepted)
     };
     Ok(response::with_warnings(response::with_warned_fields(response, &warned), &secrets.warnings))
 }
 
+/// Restarts those of the apps to `start` that have ended without leaving containers, unless the release gives them new tasks anyway.
+fn with_restarts(state: &State, mut changes: changes::AppChanges, start: &[AppId]) -> changes::AppChanges {
+    for entry in start.iter().filter_map(|id| state.app(id)).filter(|entry| has_ended(state, entry)) {
+        let id = &entry.app.id;
+        let put = changes.put.iter().position(|put| put.app.0.id == *id);
+        if put.is_some_and(|at| !entry.has_same_definition(&changes.put[at].app.0))
+            || changes.restart.contains(id)
+        {
+            continue;
+        }
+        changes.put.retain(|put| put.app.0.id != *id);
+        changes.restart.push(id.clone());
+    }
+    changes
+}
+
 fn read(json: Value) -> ApiResult<ReleaseDocument> {
-    const KEYS: [&str; 5] = ["apps", "jobs", "remove", "secrets", "images"];
+    const KEYS: [&str; 6] = ["apps", "jobs", "remove", "secrets", "images", "start"];
     if !json.as_object().is_some_and(|keys| keys.keys().all(|key| KEYS.contains(&key.as_str()))) {
         return Err(ApiError::unprocessable(format!(
             "A release is an object with the keys {}",
@@ -96,9 +117,9 @@ fn read(json: Value) -> ApiResult<ReleaseDocument> {
     let document: ReleaseDocument = serde_json::from_value(json).map_err(|_| {
         ApiError::unprocessable("A key of the release has the wrong type: /v2/openapi.json has them all")
     })?;
-    let ReleaseDocument { apps, jobs, remove, secrets, images } = &document;
+    let ReleaseDocument { apps, jobs, remove, secrets, images, start } = &document;
     let secrets = secrets.as_deref().unwrap_or_default();
-    if [apps.len(), jobs.len(), remove.len(), secrets.len(), images.len()]
+    if [apps.len(), jobs.len(), remove.len(), secrets.len(), images.len(), start.len()]
         .iter()
         .any(|it| *it > APPS_PER_CHANGE_MAX)
     {

@@ -16,9 +16,6 @@ use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
 
-/// For so long after an automatic rollback, somebody who asks for one probably means the release that it has taken back.
-const AFTER_AUTO_REVERT_MILLIS: u64 = 3_600_000;
-
 /// `GET /v1/releases/{group}`.
 pub(crate) fn list(api: &ApiContext, group: &str) -> ApiResult {
     Ok(response::ok(&release_list(&api.cluster.state(), &group_id(group)?, now())))
@@ -99,8 +96,7 @@ pub(crate) async fn set_protection(api: &ApiContext, group: &str, is_protected: 
 
 fn find_release<'s>(state: &'s State, group: &GroupId, name: Option<&str>) -> ApiResult<&'s GroupRelease> {
     if let (None, Some(last)) = (name, state.releases_of_group(group).last())
-        && last.is_automatic()
-        && now().millis_since(last.version) < AFTER_AUTO_REVERT_MILLIS
+        && state.was_just_rolled_back(group, now())
     {
         return Err(ApiError::conflict(format!(
             "{group} was already rolled back automatically, as release {}. To go back further, name a release from \

@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 
 use api::{VariableChanges, VariableList};
 use axum::http::StatusCode;
+use base::time::Timestamp;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use spec::limits::SECRET_BYTES_MAX;
-use state::{AccessCommand, Command, Requester, SecretRecord, secret_purpose, variables_secret};
+use state::{
+    AccessCommand, Command, FeatureLevel, Requester, SecretRecord, secret_purpose, variables_secret,
+};
 
 use crate::context::ApiContext;
 use crate::handlers::rights::group_id;
@@ -26,12 +30,35 @@ fn secret_of(group: &str) -> ApiResult<String> {
         .ok_or_else(|| ApiError::unprocessable("Only a top-level group has variables"))
 }
 
-fn stored(api: &ApiContext, name: &str) -> ApiResult<BTreeMap<String, String>> {
+/// What the secret holds.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StoredVariables {
+    values: BTreeMap<String, String>,
+    changed_at: BTreeMap<String, Timestamp>,
+}
+
+impl StoredVariables {
+    /// Before level 19 the secret has only the values.
+    fn decode(text: &[u8]) -> Option<Self> {
+        match serde_json::from_slice(text) {
+            Ok(values) => Some(Self { values, ..Self::default() }),
+            Err(_) => serde_json::from_slice(text).ok(),
+        }
+    }
+
+    fn encode(&self, level: FeatureLevel) -> Vec<u8> {
+        if level.since_0_7() { serde_json::to_vec(self) } else { serde_json::to_vec(&self.values) }
+            .unwrap_or_default()
+    }
+}
+
+fn stored(api: &ApiContext, name: &str) -> ApiResult<StoredVariables> {
     let Some(secret) = api.cluster.state().access.secrets.get(name).cloned() else {
-        return Ok(BTreeMap::new());
+        return Ok(StoredVariables::default());
     };
     let text = secret_values::cluster_key(api)?.open(&secret_purpose(name), &secret.sealed);
-    text.and_then(|text| serde_json::from_slice(&text).ok()).ok_or_else(|| {
+    text.and_then(|text| StoredVariables::decode(&text)).ok_or_else(|| {
         ApiError::conflict(format!(
             "The variables cannot be read, as after a restore without the cluster's key: run `clusterctl secrets remove {name}`, and \
              set them again"
@@ -39,9 +66,18 @@ fn stored(api: &ApiContext, name: &str) -> ApiResult<BTreeMap<String, String>> {
     })
 }
 
+/// Returns the names of a project's variables; none if they cannot be read.
+pub(super) fn names(api: &ApiContext, group: &base::ids::GroupId) -> Vec<api::VariableName> {
+    let StoredVariables { values, changed_at } = stored(api, &variables_secret(group)).unwrap_or_default();
+    values
+        .into_keys()
+        .map(|name| api::VariableName { changed_at: changed_at.get(&name).copied(), name })
+        .collect()
+}
+
 /// `GET /v1/variables/{group}`. The audit log records who has read them.
 pub(crate) async fn get(api: &ApiContext, group: &str) -> ApiResult {
-    let variables = stored(api, &secret_of(group)?)?;
+    let variables = stored(api, &secret_of(group)?)?.values;
     if !variables.is_empty() {
         api.cluster.record_change().await;
     }
@@ -69,16 +105,24 @@ pub(crate) async fn change(api: &ApiContext, request: &ApiRequest, group: &str, 
         ));
     }
     let _changing = api.access_changes.lock().await;
-    let mut variables = stored(api, &name)?;
+    let StoredVariables { values: mut variables, mut changed_at } = stored(api, &name)?;
     if let Some(missing) = unset.iter().find(|key| variables.remove(*key).is_none()) {
         return Err(ApiError::not_found(format!("There is no variable {missing}, so nothing was changed")));
     }
     let names = Vec::from_iter(set.keys().chain(&unset).map(String::as_str)).join(", ");
-    variables.extend(set);
+    for (key, value) in set {
+        if variables.get(&key) != Some(&value) {
+            changed_at.insert(key.clone(), system::clock::now());
+        }
+        variables.insert(key, value);
+    }
+    changed_at.retain(|key, _| variables.contains_key(key));
+
     let text = serde_json::to_vec(&variables).unwrap_or_default();
     if text.len() > SECRET_BYTES_MAX {
         return Err(ApiError::unprocessable(format!(
-            "The variables of a group have at most {SECRET_BYTES_MAX} bytes"
+            "The variables of a group may have {SECRET_BYTES_MAX} bytes in all, and these would have {}. Use a file or a secret for a large value",
+            text.len()
         )));
     }
     if names.is_empty() {
@@ -87,6 +131,8 @@ pub(crate) async fn change(api: &ApiContext, request: &ApiRequest, group: &str, 
     let mut command = Command::Access(if variables.is_empty() {
         AccessCommand::RemoveSecret { name: name.into() }
     } else {
+        let text =
+            StoredVariables { values: variables, changed_at }.encode(api.cluster.state().feature_level());
         let sealed = secret_values::cluster_key(api)?.seal(&secret_purpose(&name), &text);
         AccessCommand::PutSecret {
             name: name.into(),

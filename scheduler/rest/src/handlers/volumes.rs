@@ -196,7 +196,7 @@ pub(crate) async fn move_to(api: &ApiContext, request: &ApiRequest, id: &str) ->
     describe(api, &claim, StatusCode::ACCEPTED)
 }
 
-async fn begin_move(api: &ApiContext, claim: &VolumeClaim, to: Option<AgentId>) -> ApiResult<()> {
+pub(super) async fn begin_move(api: &ApiContext, claim: &VolumeClaim, to: Option<AgentId>) -> ApiResult<()> {
     let to = to.or_else(|| chosen_target(api, claim)).ok_or_else(|| ApiError::conflict(NO_TARGET))?;
     begin(api, claim, VolumeTransferKind::Move, Some(to)).await.map(drop)
 }

@@ -17,8 +17,14 @@ pub(crate) fn release_of(query: &QueryParams) -> Result<Option<ReleaseRequest>, 
         _ => Err(format!("{key}: give one line of at most {RELEASE_TEXT_BYTES_MAX} bytes")),
     };
     let is_dirty = query.flag("dirty", false);
-    let note =
-        ReleaseNote { user: text("user")?, commit: text("commit")?, is_dirty, message: text("release")? };
+    let note = ReleaseNote {
+        user: text("user")?,
+        commit: text("commit")?,
+        is_dirty,
+        message: text("release")?,
+        notices: text("notices")?,
+        ..ReleaseNote::default()
+    };
     Ok(Some(ReleaseRequest { note, lifetime }))
 }
 

@@ -167,7 +167,7 @@ impl State {
     fn address_of(&self, task: &Task, route: &AppRoute) -> Option<SocketAddr> {
         // The task may run an earlier definition, with other ports.
         let ports = task_ports(&task.id, &task.app, &task.host_ports);
-        let port = &ports[route.port.find(ports.iter().map(|port| &port.declared))?];
+        let port = ports.get(task.routed_port(route)?)?;
         // Unlike the address of a container, a host port can be reached from every machine.
         let ip = match (port.host, task.addresses.first()) {
             (Some(_), _) => self.agents.get(&task.agent)?.info.ip,

@@ -16,8 +16,13 @@ fn idle(path: &str, variant: usize) -> App {
 }
 
 fn release(test: &mut TestState, app: App, lifetime: Option<Lifetime>) -> Outcome {
-    let note =
-        ReleaseNote { user: "ann".into(), commit: "1a2b".into(), is_dirty: true, message: "Fix".into() };
+    let note = ReleaseNote {
+        user: "ann".into(),
+        commit: "1a2b".into(),
+        is_dirty: true,
+        message: "Fix".into(),
+        ..ReleaseNote::default()
+    };
     let change = GroupDeploy {
         parts: Default::default(),
         deploy: Deploy { force: true, ..test.change(vec![app]) },

@@ -140,6 +140,35 @@ fn old_tasks_keep_their_secret_and_a_revert_takes_back_the_new_one() {
 }
 
 #[test]
+fn an_automatic_revert_is_a_release_that_stands_until_the_next_one() {
+    let mut test = TestState::new(1);
+    let strategy = json!({"minimumHealthCapacity": 1, "maximumOverCapacity": 1, "autoRevert": true});
+    let fields =
+        |cmd: &str| json!({"instances": 1, "cmd": cmd, "container": null, "upgradeStrategy": strategy});
+    deploy(&mut test, 1, fields("good"));
+    test.start_task("/shop/web", 0, 31_000);
+    test.advance(60_000);
+    test.complete_all();
+
+    let id = deploy(&mut test, 2, fields("bad"));
+    let task = test.start_task("/shop/web", 0, 31_001);
+    test.report_state(&task, TaskState::Failed);
+    let deployment = test.change(Vec::new()).id;
+    test.run(Command::RevertDeployment { id, deployment });
+
+    let [(group, rollback)] = test.state.standing_rollbacks()[..] else { panic!("there is not exactly one") };
+    assert_eq!((group, rollback.number, rollback.returns_to), (&shop(), 3, Some(1)));
+    assert!(
+        rollback.note.message.starts_with("Roll back to release 1: /shop/web has failed"),
+        "{rollback:?}"
+    );
+    assert!(test.state.is_rolled_back(group, &test.state.releases_of_group(group)[1]));
+
+    deploy(&mut test, 3, fields("better"));
+    assert!(test.state.standing_rollbacks().is_empty());
+}
+
+#[test]
 fn a_rollback_undoes_no_rotation_and_removes_only_the_jobs_that_a_release_has_created() {
     for existed in [false, true] {
         let mut test = TestState::new(0);

@@ -94,6 +94,7 @@ fn overview(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
         (warnings(context, entry))
         (waits(context, entry, app_actions(context, entry).into_all()))
         @if has_present_failure { (failures(context, entry)) }
+        (super::releases::failure(context, id.as_str()))
         (deployment(context, id))
         (right_sizing(context, entry))
         (autoscaling(context, entry))

@@ -41,6 +41,12 @@ pub(super) fn list_page_of_jobs(context: &PageContext<'_>) -> Page {
     let mut jobs: Vec<&Arc<JobEntry>> = jobs.collect();
     jobs.cold_sort_by_key(|entry| (entry.job.id.as_str() != text, !has_failed(entry)));
     let shown = list_page(&jobs, "/ui/jobs", context.query);
+    let scheduled = context
+        .state
+        .apps_below("/")
+        .map(|entry| &entry.app)
+        .filter(|app| app.schedule.is_some() && app.id.as_str().contains(&text));
+    let scheduled = Vec::from_iter(scheduled);
     let content = html! {
         (Masthead::named("Jobs").with_tools(html! { a.button.primary href="/ui/new-job" { "New job" } }))
         form.filter data-key="filter" action="/ui/jobs" data-live {
@@ -48,10 +54,16 @@ pub(super) fn list_page_of_jobs(context: &PageContext<'_>) -> Page {
             button type="submit" { "Show" }
         }
         section data-key="jobs" {
-            (list_status(jobs.len(), "job", !text.is_empty()))
+            @if !jobs.is_empty() || scheduled.is_empty() { (list_status(jobs.len(), "job", !text.is_empty())) }
             @if !jobs.is_empty() { (table(&COLUMNS, shown.items.iter().map(|entry| job_row(context, entry)))) }
         }
         (shown.links)
+        @if !scheduled.is_empty() {
+            p data-key="scheduled" {
+                "Services with a schedule: "
+                @for app in scheduled.iter().take(ROWS_MAX) { a href=(crate::route::app_url(&app.id)) { (app.id) } " " }
+            }
+        }
     };
     Page::new("Jobs", "job:", content)
 }

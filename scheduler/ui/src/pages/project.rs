@@ -9,7 +9,7 @@ use views::json::cluster_status::all_problems;
 use super::apps::{AppSummary, GroupSummary};
 use super::log_view::{LOG_TASKS_MAX, log_view, search_link};
 use super::overview::{deployments, problem_list};
-use super::workloads::{Workload, project_name, services, workload_table};
+use super::workloads::{Workload, services, workload_table};
 use super::{protection, releases};
 use crate::context::PageContext;
 use crate::parts::action::Action;
@@ -29,7 +29,9 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
     if context.query.get("tab") == Some("logs") {
         let tasks: usize = apps.iter().map(|app| app.entry.task_summary.total as usize).sum();
         // Anyone who may deploy can set the label, and people paste this command into a shell.
-        let name = project_name(context.state, group.as_str())
+        let name = context
+            .state
+            .project_name(group.as_str())
             .filter(|name| name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)));
         let command = format!("clusterctl compose -p {} logs --follow", name.unwrap_or(title));
         let content = html! {
@@ -66,7 +68,9 @@ pub(super) fn heading(
             @if context.state.protected_group(group.as_str()).is_some() { " " (badge("blue", "protected")) }
         },
         tools: html! {
-            @if let Some(release) = context.state.previous_release(group, context.now) {
+            @if let Some(release) = context.state.previous_release(group, context.now)
+                && !context.state.was_just_rolled_back(group, context.now)
+            {
                 (releases::rollback(context, "Roll back", group, release))
             }
             (guard_button(context, group))
@@ -109,6 +113,7 @@ fn overview(context: &PageContext<'_>, group: &GroupId, mut apps: Vec<AppSummary
     problems.retain(|problem| problem.kind == ProblemKind::Agent || concerns(problem, group));
     let causes = causes(context, group, &problems);
     html! {
+        (releases::failure(context, group.as_str()))
         @if !causes.is_empty() {
             section.attention data-key="problems" aria-labelledby="problems" {
                 h2 #problems { "Problems" }

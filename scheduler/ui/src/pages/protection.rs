@@ -41,11 +41,11 @@ impl Protection {
 
     fn badge(self) -> Markup {
         match self {
-            Self::Unprotected => badge("orange", "not protected"),
+            Self::Unprotected => badge("orange", "no copy"),
             Self::AtRisk => badge("orange", "at risk"),
             Self::MirrorOnly => badge("blue", "mirror only"),
             Self::BackupOnly => badge("blue", "backup only"),
-            Self::Protected => badge("green", "protected"),
+            Self::Protected => badge("green", "mirror and backup"),
         }
     }
 }

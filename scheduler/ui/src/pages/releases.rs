@@ -38,6 +38,24 @@ pub(super) fn of_group(context: &PageContext<'_>, group: &str) -> Markup {
     }
 }
 
+/// Shows the verdict on the last change of an app or a project, if that has failed.
+pub(super) fn failure(context: &PageContext<'_>, path: &str) -> Markup {
+    let Some(outcome) =
+        views::json::outcome::failed_release(context.state, path, context.measured, context.now)
+    else {
+        return html! {};
+    };
+    html! {
+        @if let Some(failure) = &outcome.failure {
+            section.attention data-key="outcome" data-result=(outcome.result) aria-labelledby="outcome" {
+                h2 #outcome { @if outcome.result == "reverted" { "The last release was rolled back" } @else { "The last release has failed" } }
+                p { a href={ "/ui/app" (failure.app) } { (failure.app) } ": " (failure.cause) }
+                @if let Some(next) = &outcome.next { p.quiet { "Next: " code { (next) } } }
+            }
+        }
+    }
+}
+
 fn row(
     context: &PageContext<'_>,
     group: &GroupId,

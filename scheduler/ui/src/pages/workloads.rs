@@ -19,16 +19,8 @@ use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{ROWS_MAX, TableRow, age, count, table};
 use crate::route::{app_url, project_url};
 
-/// Returns the name of the Compose project that a group holds. Projects are always top-level groups.
-pub(super) fn project_name<'s>(state: &'s State, group: &str) -> Option<&'s str> {
-    if group == "/" || group.rfind('/') != Some(0) {
-        return None;
-    }
-    state.apps_in(group).find_map(|entry| entry.app.labels.get(state::PROJECT_LABEL)).map(String::as_str)
-}
-
 pub(super) fn is_project(state: &State, group: &str) -> bool {
-    project_name(state, group).is_some()
+    state.project_name(group).is_some()
 }
 
 /// Returns the apps in a group, without the one-off commands of `compose run`.

@@ -109,7 +109,12 @@ pub(super) fn readiness_of(state: &State, app: &AppId) -> Vec<ReadinessResult> {
     if !state.locks.contains_key(app) {
         return Vec::new();
     }
-    state.tasks_of(app).flat_map(|task| task.readiness.iter().map(|report| readiness(task, report))).collect()
+    let mut results = Vec::new();
+    for task in state.tasks_of(app) {
+        let of_checks = task.readiness.iter().filter(|report| report.closed_port().is_none());
+        results.extend(of_checks.map(|report| readiness(task, report)));
+    }
+    results
 }
 
 fn readiness(task: &Task, report: &ReadinessReport) -> ReadinessResult {

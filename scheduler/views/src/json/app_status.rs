@@ -83,8 +83,6 @@ pub fn app_status(
         ));
     }
     warnings.extend(shared.into_iter().take(WARNINGS_MAX));
-    let waits = app_waits(state, entry, &measured.queue_reports, now).into_iter();
-    let waits = waits.map(|wait| wait.with_agent(state, &measured.conditions, now)).collect();
     let finished = Some(state.finished_or_kept(entry)).filter(|counts| counts.total() > 0);
     AppStatus {
         app: app.id.to_string(),
@@ -102,17 +100,8 @@ pub fn app_status(
         srv_record,
         routes: routes_of_app(state, &app.id, measured, now),
         warnings,
-        task_warnings: input_warnings(state, entry)
-            .into_iter()
-            .chain(
-                diagnosis::problems::changed_files(&measured.set_aside, entry.app.id.as_str())
-                    .map(|reason| reason.to_string()),
-            )
-            .collect(),
-        waits: present_cause_first(state, entry, &measured.conditions, waits, now)
-            .into_iter()
-            .map(|wait| wait_info(state, wait, &measured.standings))
-            .collect(),
+        task_warnings: task_warnings(state, entry, measured),
+        waits: waits_of_app(state, entry, measured, now),
         tasks: task_statuses(state, entry, &tasks, measured, now),
         tasks_left_out: left_out,
         volumes: state.volume_claims(&app.id).map(|claim| volumes_status(state, app, claim)).collect(),
@@ -127,6 +116,28 @@ pub fn app_status(
         suggestion: size_suggestion(entry, measured),
         estimated_mem: state.memory_estimates.get(&entry.app.id).map(|estimate| estimate.mib),
     }
+}
+
+/// Returns what an app waits for, the present cause first.
+pub(super) fn waits_of_app(
+    state: &State,
+    entry: &AppEntry,
+    measured: &MeasuredAgents,
+    now: Timestamp,
+) -> Vec<api::WaitInfo> {
+    let waits = app_waits(state, entry, &measured.queue_reports, now).into_iter();
+    let waits = waits.map(|wait| wait.with_agent(state, &measured.conditions, now)).collect();
+    let waits = present_cause_first(state, entry, &measured.conditions, waits, now).into_iter();
+    waits.map(|wait| wait_info(state, wait, &measured.standings)).collect()
+}
+
+/// Returns warnings about tasks that may run differently than they seem to.
+pub(super) fn task_warnings(state: &State, entry: &AppEntry, measured: &MeasuredAgents) -> Vec<String> {
+    let mut warnings = input_warnings(state, entry);
+    let changed = diagnosis::problems::changed_files(&measured.set_aside, entry.app.id.as_str());
+    warnings.extend(changed.map(|reason| reason.to_string()));
+    warnings.extend(state.unopened_route(entry));
+    warnings
 }
 
 fn task_statuses<'s>(

@@ -48,7 +48,9 @@ pub fn release_list(state: &State, group: &GroupId, now: Timestamp) -> ReleaseLi
             changed: changed.map(|app| app.id.to_string()).collect(),
             removed: removed.filter(|app| !release.has_app(&app.id)).map(|app| app.id.to_string()).collect(),
             current: current == Some(position),
-            failed: state.is_failed_release(release, now),
+            failed: state.is_failed_release(release, now)
+                || position + 2 >= all.len()
+                    && super::outcome::has_failed(state, group, release.version, now),
             rolled_back: state.is_rolled_back(group, release),
         }
     });
@@ -56,12 +58,16 @@ pub fn release_list(state: &State, group: &GroupId, now: Timestamp) -> ReleaseLi
         state.expiries.iter().filter(|(id, _)| id.contains(group.as_str()) || group.contains(id.as_str()));
     let expiries =
         expiries.map(|(id, expiry)| ExpiryInfo { group: id.to_string(), expires_at: expiry.ends_at() });
+    let last_from_client =
+        all.iter().rfind(|release| !release.is_automatic() && release.returns_to.is_none());
     ReleaseList {
         group: group.to_string(),
         releases: releases.collect(),
         expiries: expiries.collect(),
         protected: state.protected_group(group.as_str()).map(ToString::to_string),
         takes_releases: state.feature_level().since_0_6(),
+        starts_services: true,
+        notices: last_from_client.map(|release| release.note.notices.clone()).unwrap_or_default(),
     }
 }
 

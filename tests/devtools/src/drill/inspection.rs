@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Context;
 
 use super::laptop::{items, text};
-use super::rules::{Finding, Live, RESOURCES, Release, Rule};
+use super::rules::{Finding, Live, RESOURCES, Release, Rule, Told, is_about_rollback};
 use super::witnesses::Witnesses;
 
 /// So many visitors in a row have very likely met every ingress and every task.
@@ -65,7 +65,7 @@ impl Witnesses<'_> {
                 records
                     .alerts
                     .values()
-                    .filter(|it| !has_problem(it))
+                    .filter(|it| !has_problem(it) && !is_about_rollback(&it["summary"]))
                     .map(|it| Finding(Rule::Alerts, stays(it))),
             );
         }
@@ -82,6 +82,16 @@ impl Witnesses<'_> {
             parts: answers.lines().map(str::to_owned).collect(),
             passwords: versions.into_iter().filter(opens).collect(),
         })
+    }
+
+    pub fn told(&self) -> Told {
+        let releases = self.laptop.json("releases list /shop");
+        let status = self.laptop.json("status");
+        Told {
+            is_rolled_back: releases["releases"][0]["by"] == "auto-revert",
+            in_status: items(&status["problems"]).any(|problem| is_about_rollback(&problem["reason"])),
+            in_alerts: self.records().alerts.values().any(|alert| is_about_rollback(&alert["summary"])),
+        }
     }
 
     /// Returns the name and the number of steps in the training's checkpoint.

@@ -92,6 +92,27 @@ pub(super) fn wrong_release(live: &Live, possible: &[Release]) -> Option<Finding
     ))
 }
 
+/// Whether a problem or an alert is about an automatic rollback, which stays one until the next release.
+pub(super) fn is_about_rollback(words: &serde_json::Value) -> bool {
+    words.as_str().is_some_and(|words| words.contains("was rolled back"))
+}
+
+/// What is said about the live release.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Told {
+    /// By the list of releases, the masters have rolled the last one back.
+    pub is_rolled_back: bool,
+    pub in_status: bool,
+    pub in_alerts: bool,
+}
+
+/// Rule 4, for words. An alert may outlast the next release.
+pub(super) fn wrong_words(told: Told) -> Option<Finding> {
+    let is_right = told.in_status == told.is_rolled_back && (told.in_alerts || !told.is_rolled_back);
+    (!is_right)
+        .then(|| Finding(Rule::Commands, format!("the releases, `status` and the alerts disagree: {told:?}")))
+}
+
 /// What `use.sh` measures, and by how much its sum over the machines may rise as tasks, images and copies spread.
 pub(super) const RESOURCES: [(&str, u64); 5] =
     [("containers", 10), ("mounts", 25), ("descriptors", 150), ("MiB of memory", 300), ("MiB of disk", 1000)];
@@ -123,6 +144,15 @@ mod tests {
             );
             assert_eq!(lost_writes(&[write], &[write.0].into(), &[]), None);
         }
+    }
+
+    #[test]
+    fn an_automatic_rollback_has_to_be_in_the_status_and_the_alerts() {
+        let is_wrong = |is_rolled_back, in_status, in_alerts| {
+            wrong_words(Told { is_rolled_back, in_status, in_alerts }).is_some()
+        };
+        assert!(is_wrong(true, false, true) && is_wrong(true, true, false) && is_wrong(false, true, false));
+        assert!(!is_wrong(true, true, true) && !is_wrong(false, false, true));
     }
 
     #[test]

@@ -153,7 +153,8 @@ impl<'a> Team<'a> {
         let mut wrong = None;
         for _ in 0..4 {
             wrong = match self.witnesses.live(&self.current, self.checkout.password) {
-                Ok(live) => rules::wrong_release(&live, &self.current),
+                Ok(live) => rules::wrong_release(&live, &self.current)
+                    .or_else(|| rules::wrong_words(self.witnesses.told())),
                 Err(_) => Some(Finding(Rule::Commands, "no release answers".to_owned())),
             };
             if wrong.is_none() {

@@ -47,7 +47,9 @@ pub(super) fn current_problems(status: &Value) -> impl Iterator<Item = &Value> {
 /// Whether a problem or an alert says that something is wrong now. All members of ps-lite exit when one is lost, and Gantry rightly
 /// recalls repeated crashes for up to ten minutes, which is longer than a round.
 fn is_current(problem: &Value) -> bool {
-    problem["severity"] != "notice" && !text(&problem["reason"]).contains("ready now; its tasks keep failing")
+    problem["severity"] != "notice"
+        && !super::rules::is_about_rollback(&problem["reason"])
+        && !text(&problem["reason"]).contains("ready now; its tasks keep failing")
 }
 
 pub(super) fn database(volumes: &Value) -> &Value {

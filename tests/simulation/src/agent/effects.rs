@@ -244,8 +244,9 @@ impl AgentMachine {
         let (checks, task) = (self.serial(), target.task.clone());
         let health = (0..target.app.health_checks.len() as u32).map(CheckKey::Health);
         let readiness = (0..target.app.readiness_checks.len() as u32).map(CheckKey::Readiness);
-        for key in health.chain(readiness).chain(target.app.primary_check.as_ref().map(|_| CheckKey::Primary))
-        {
+        let primary = target.app.primary_check.as_ref().map(|_| CheckKey::Primary);
+        let ports = target.probed_ports().into_iter().map(CheckKey::Port);
+        for key in health.chain(readiness).chain(primary).chain(ports) {
             let millis = bus.between(100, 1_500);
             self.schedule_event(millis, AgentProcessEvent::Probe { task: task.clone(), key, checks }, bus);
         }

@@ -16,6 +16,8 @@ mod entries;
 mod groups;
 mod jobs;
 mod log;
+mod outcomes;
+mod rollbacks;
 pub mod sharing;
 mod time_repairs;
 mod volumes;
@@ -87,6 +89,7 @@ pub struct Checks {
     history: BTreeMap<u64, ReferenceEntry>,
     /// Accepted changes, with their log index and version.
     accepted: BTreeMap<DeploymentId, (u64, Timestamp)>,
+    followed_changes: Vec<outcomes::FollowedChange>,
     /// Highest acknowledged index of each term.
     acknowledged: BTreeMap<u64, u64>,
     /// Highest index that a client has read.

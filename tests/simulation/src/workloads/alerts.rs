@@ -1,6 +1,7 @@
 //! I59: a channel hears once of each problem that lasts and once of its end, and never of the end of one that goes on.
 //!
-//! The receiver is away at times, the channel is replaced, and records of deliveries arrive twice.
+//! The receiver is away at times, the channel is replaced, and records of deliveries arrive twice. Besides problems that
+//! are made up, there are the cluster's automatic rollbacks, each of which has to arrive once (I81).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,21 +60,37 @@ impl Workload for Alerts {
 
     fn settle(&mut self, world: &mut World<'_>) -> Checked {
         (0..12).try_for_each(|_| self.check(world, true))?;
-        require(self.told == self.problems, "I59", || {
-            format!("the channel knows of {:?}, not of {:?}", self.told, self.problems)
+        let (rollbacks, told): (BTreeSet<_>, BTreeSet<_>) =
+            self.told.iter().cloned().partition(|key| key.starts_with("RolledBack"));
+        let expected = rollback_alerts(world).present;
+        require(rollbacks == expected, "I81", || {
+            format!("the channel knows of {rollbacks:?}, not of {expected:?}")
+        })?;
+        require(told == self.problems, "I59", || {
+            format!("the channel knows of {told:?}, not of {:?}", self.problems)
         })
     }
+}
+
+fn rollback_alerts(world: &World<'_>) -> Findings {
+    let state = &world.state();
+    let problems = Vec::from_iter(diagnosis::problems::standing_rollbacks(state));
+    Findings::by_cause(state, &problems, &base::ids::GroupId::root(), state.now)
 }
 
 impl Alerts {
     fn check(&mut self, world: &mut World<'_>, is_reachable: bool) -> Checked {
         self.now += Duration::from_secs(1);
         let is_partial = self.now < self.blind_until;
-        let present = if is_partial { BTreeSet::new() } else { self.problems.clone() };
-        let alerts = present
+        let mut present = if is_partial { BTreeSet::new() } else { self.problems.clone() };
+        let mut alerts: Vec<_> = present
             .iter()
             .map(|key| Arc::new(Alert { key: key.clone(), subject: key.clone(), ..Alert::default() }))
             .collect();
+        let rollbacks = rollback_alerts(world);
+        alerts.extend(rollbacks.alerts);
+        present.extend(rollbacks.present);
+
         let channel = world.state().alerting.channels[NAME].clone();
         let changes = self.timers.1.due(
             &Findings { alerts, present, down: Default::default(), is_partial },

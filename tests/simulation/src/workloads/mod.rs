@@ -218,3 +218,20 @@ impl World<'_> {
         Deploy { put, force: true, ..Deploy::new(DeploymentId(self.cluster.bus.uuid())) }
     }
 }
+
+/// Returns the command for a change of a group. A rollback that nobody has requested would be one by the masters.
+fn by_person(change: state::GroupDeploy) -> Command {
+    let is_rollback = matches!(change.request, state::GroupRequest::ReturnApps);
+    let command = Command::Group(state::GroupCommand::Deploy(Box::new(change)));
+    if !is_rollback {
+        return command;
+    }
+    command.requested_by(state::Requester {
+        name: "ann".into(),
+        group: base::ids::GroupId::root(),
+        address: None,
+        request: String::new(),
+        wipes: false,
+        overrides_protection: false,
+    })
+}

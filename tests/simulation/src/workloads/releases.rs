@@ -13,7 +13,7 @@ use state::{
     ReleaseRequest, SecretRecord, State,
 };
 
-use super::{Checked, Workload, World, require};
+use super::{Checked, Workload, World, by_person, require};
 
 const GROUP: &str = "/preview";
 
@@ -72,10 +72,7 @@ impl Releases {
             if_match: None,
             release,
         };
-        let is_accepted = matches!(
-            world.run(Command::Group(GroupCommand::Deploy(Box::new(change))))?,
-            Outcome::Deployed { .. }
-        );
+        let is_accepted = matches!(world.run(by_person(change))?, Outcome::Deployed { .. });
         let state = world.state();
         if let Some(last) = state.releases_of_group(&group()).last().filter(|_| is_accepted && is_release) {
             self.released.insert(last.number, commands(&state));

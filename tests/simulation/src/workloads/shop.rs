@@ -16,7 +16,7 @@ use state::{
 };
 
 use super::volume_leader::ORIGIN;
-use super::{Checked, Workload, World, require};
+use super::{Checked, Workload, World, by_person, require};
 use crate::agent::copies::Writes;
 use crate::event_bus::SimEvent;
 use crate::nemesis::NemesisAction;
@@ -107,7 +107,7 @@ impl World<'_> {
         let (address, release) = (GroupId::parse(GROUP).expect("a path"), Some(ReleaseRequest::default()));
         let change =
             GroupDeploy { parts: Default::default(), deploy, request, address, if_match: None, release };
-        self.run(Command::Group(GroupCommand::Deploy(Box::new(change)))).map(drop)
+        self.run(by_person(change)).map(drop)
     }
 
     pub(super) fn release(&mut self, apps: Vec<App>) -> Checked {

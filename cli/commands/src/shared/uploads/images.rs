@@ -91,7 +91,14 @@ impl LocalImages {
             }
             let note = match self {
                 Self::Push => {
-                    uploaded.push(upload(master, image, name, &group).await?);
+                    let same = uploaded
+                        .iter()
+                        .find(|it: &&ReleasedImage| it.image_id == image.id() && it.group == group.as_str());
+                    let released = match same {
+                        Some(same) => ReleasedImage { name: (*name).to_owned(), ..same.clone() },
+                        None => upload(master, image, name, &group).await?,
+                    };
+                    uploaded.push(released);
                     continue;
                 }
                 Self::Plan => {

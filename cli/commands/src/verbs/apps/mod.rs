@@ -20,7 +20,7 @@ use spec::app::HIDDEN_VALUE;
 use spec::explain::field_change::{rollback_changes, summary};
 use spec::explain::masking::mask_text;
 
-use crate::args::{GREEN, Output, WaitArgs, YELLOW};
+use crate::args::{GREEN, Output, ReleaseArgs, WaitArgs, YELLOW};
 use crate::output::table::{age, number, paint, print_json, table, text};
 use crate::output::terminal;
 use crate::shared::apps::{
@@ -31,8 +31,7 @@ use crate::shared::deployments::{QueuedApp, queue_items, running_deployments, st
 use crate::shared::ids::url_segment;
 use crate::shared::listing::{Listing, parse, take_field};
 use crate::shared::locks::change;
-use crate::shared::wait::progress::{all_waits, has_health_checks, healthy_tasks};
-use crate::shared::wait::{AcceptedChange, is_decision, wait_for_all, wait_for_deployment};
+use crate::shared::wait::{AcceptedChange, wait_for_all, wait_for_deployment};
 use crate::shared::{containers, plan, releases};
 
 /// Time for which the list of apps shows a failure if the app is not well.
@@ -83,7 +82,7 @@ fn app_lines(
     let mut rows = table(&["APP", "TASKS", "HEALTHY", "RESTARTS", "CPUS", "MEM", "DEPLOYING", "RUNS"]);
     // The first one of each app. There may be many thousands of both.
     let mut waits: BTreeMap<&String, &WaitInfo> = BTreeMap::new();
-    for wait in all_waits(deployments) {
+    for wait in deployments.iter().flat_map(|one| one.waits.iter().flatten()) {
         waits.entry(&wait.app).or_insert(wait);
     }
     let queued = queue.iter().filter(|item| item.reason.is_some());
@@ -147,7 +146,7 @@ fn wait_reasons(
         };
         format!("{tasks} not responding: `clusterctl status {}` shows which", app.definition.id)
     });
-    let is_explained = of_deployment.is_some_and(|wait| !is_decision(wait));
+    let is_explained = of_deployment.is_some_and(|wait| !wait.is_decision());
     let queued = queued.filter(|item| !is_explained || item.unreachable > Some(0));
     let others = queued
         .and_then(|item| item.reason.clone())
@@ -209,11 +208,16 @@ fn last_failure(app: &ListedApp, now: Timestamp) -> Option<String> {
 fn is_well(app: &ListedApp) -> bool {
     !lacks_tasks(app)
         && app.tasks_outdated.unwrap_or(0) == 0
-        && (!has_health_checks(app) || healthy_tasks(app) >= app.definition.instances)
+        && (app.definition.health_checks.is_empty() || healthy_tasks(app) >= app.definition.instances)
 }
 
 fn health(app: &ListedApp) -> String {
-    if has_health_checks(app) { number(healthy_tasks(app)) } else { "-".to_owned() }
+    if app.definition.health_checks.is_empty() { "-".to_owned() } else { number(healthy_tasks(app)) }
+}
+
+/// Older masters have only Marathon's number, which contains tasks that are being ended.
+fn healthy_tasks(app: &ListedApp) -> u64 {
+    app.tasks_serving.map(|count| count as u64).or(app.tasks_healthy).unwrap_or(0)
 }
 
 /// Returns the image, or else the command, as a short line. While another definition serves than the current one, its image or
@@ -264,10 +268,7 @@ pub async fn rollback(
     require_app(app)?;
     let status: AppStatus = match app_status(master, app).await {
         Err(error) if error.is::<IsGroup>() => {
-            return match releases::roll_back(master, output, app, version, only_plans).await? {
-                Some(change) => wait_for_deployment(master, output, change, args, 0).await,
-                None => Ok(ExitCode::SUCCESS),
-            };
+            return releases::roll_back(master, output, app, version, only_plans, args).await;
         }
         status => status?,
     };
@@ -285,7 +286,9 @@ pub async fn rollback(
         return plan::show(master, output, Method::POST, path, &document).await;
     }
     let current = definition(master, app, &status.version.to_string()).await;
-    let mut path = format!("{}?force={}&keepInstances=true", app_path(app), args.force);
+    let note = ReleaseArgs { message: Some(format!("Roll back {} to version {version}", status.app)) };
+    let mut path =
+        format!("{}?force={}&keepInstances=true{}", app_path(app), args.force, releases::query(&note, None));
     let answer: DeploymentResult =
         change(master, Method::PUT, &mut path, Some(&json!({"version": version}))).await?;
     // The masters may restore the version with other capacities. If nothing has changed, there is no new definition.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use api::{MirrorInfo, TransferState, VolumeInfo, VolumeList, VolumeState};
+use api::{TransferState, VolumeInfo, VolumeList, VolumeState};
 use client::{MasterClient, Method};
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
@@ -471,31 +471,6 @@ async fn await_transfer(master: &MasterClient, output: Output, before: &VolumeIn
 pub(super) async fn on_agent(master: &MasterClient, agent: &str) -> anyhow::Result<Vec<VolumeInfo>> {
     let volumes = master.get::<VolumeList>("/v1/volumes").await?.volumes.into_iter();
     Ok(volumes.filter(|volume| volume.agent_id == agent && volume.state() != VolumeState::Released).collect())
-}
-
-/// Moves each volume of an agent that has a current mirror to that. Returns a line for each move, also if it has failed.
-pub(super) async fn move_to_mirrors(master: &MasterClient, agent: &str) -> anyhow::Result<Vec<String>> {
-    let mut lines = Vec::new();
-    let mut covered = Vec::new();
-    for volume in on_agent(master, agent).await? {
-        let mirror =
-            volume.mirror.as_ref().filter(|mirror| mirror.taken_at.is_some() && mirror.failure.is_none());
-        let Some(MirrorInfo { host: Some(host), together, .. }) = mirror else { continue };
-        if volume.state() != VolumeState::Used || covered.contains(&volume.owner) {
-            continue;
-        }
-        covered.extend(together.iter().cloned());
-        let moved = async {
-            let path = path_with_target(master, &volume, "move", Some(host.clone())).await?;
-            master.execute(Method::POST, &path, None).await?;
-            await_transfer(master, Output::Json, &volume).await
-        };
-        lines.push(match moved.await {
-            Ok(_) => format!("{} has moved to its mirror on {host}", name_of(&volume)),
-            Err(error) => format!("moving {} to its mirror has failed: {error:#}", name_of(&volume)),
-        });
-    }
-    Ok(lines)
 }
 
 /// Waits for the moves that a drain has begun. Fails if one of the volumes stays.

@@ -12,7 +12,6 @@ use spec::app::DependencyCondition;
 use spec::wire::TaskControl;
 
 use super::deployed::REMOVAL;
-use super::progress::ServiceLines;
 use super::services::{DockerState, Service, ServiceOutline, containers, state_of};
 use crate::shared::apps::app_status;
 use crate::shared::wait::POLL_INTERVAL;
@@ -34,7 +33,7 @@ pub async fn apply(
     services: Vec<Service>,
     action: &TaskControl,
 ) -> anyhow::Result<()> {
-    apply_within(master, services, action, false, REMOVAL.timeout, None).await
+    apply_within(master, services, action, false, REMOVAL.timeout).await
 }
 
 /// Carries out an action in the order of `depends_on`, or in the reverse one if it stops containers.
@@ -44,7 +43,6 @@ pub async fn apply_within(
     action: &TaskControl,
     awaits_health: bool,
     timeout: Duration,
-    lines: Option<&ServiceLines>,
 ) -> anyhow::Result<()> {
     let has_effect = |service: &Service| match action {
         _ if service.scheduled_runs.is_none() => !service.definition.start_on_attach,
@@ -63,10 +61,7 @@ pub async fn apply_within(
     if matches!(action, TaskControl::Stop { .. }) {
         waves.reverse();
     }
-    let lines = match lines {
-        Some(lines) => lines,
-        None => &ServiceLines::of(&services),
-    };
+    let lines = super::services::lines_of(&services);
     let deadline = Instant::now() + timeout;
     let is_awaited = |id: &String| {
         let mut conditions =

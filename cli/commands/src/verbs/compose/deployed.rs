@@ -3,27 +3,29 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::ensure;
-use api::{AppStatus, RouteInfo, RouteList, SecretList, TaskPhase, VolumeList};
+use anyhow::bail;
+use api::{
+    AppStatus, ProjectInfo, ProjectList, RouteInfo, RouteList, SecretList, ServiceInfo, TaskPhase, VolumeList,
+};
 use base::time::Timestamp;
 use client::MasterClient;
-use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, group_id};
-use serde_json::Value;
+use compose::translate::group_id;
+use serde_json::{Value, json};
 
+use super::older_masters;
 use super::services::DockerState;
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
 use crate::output::table::{paint, table, text};
-use crate::shared::apps::{app_status, below};
+use crate::shared::apps::app_status;
 use crate::shared::cells::scheduled_state;
 use crate::shared::ids::url_segment;
-use crate::shared::listing::{Listing, parse, take_field};
+use crate::shared::listing::{Listing, parse};
 use crate::shared::routes::maintenance_note;
-use crate::shared::wait::reason_and_advice;
 
 /// How a removal waits: it does not queue behind a deployment, which may never end.
 pub const REMOVAL: WaitArgs = WaitArgs { force: true, detach: false, timeout: Duration::from_secs(600) };
 
-/// The apps in the group of a project.
+/// The apps in the group of a project. Each has the names of its `service` and its `project` as further keys.
 pub struct DeployedProject {
     pub group: String,
     /// The apps that `up` has made, as the masters list them.
@@ -37,22 +39,36 @@ impl DeployedProject {
     /// Fails if the group belongs to a project with a similar name.
     pub async fn read(master: &MasterClient, project: &str) -> anyhow::Result<Self> {
         let group = group_id(project);
-        let listed =
-            master.get_optional(&format!("{}?embed=apps.counts&embed=apps.tasks", below(&group))).await?;
-        let apps: Vec<Value> = parse(&take_field(listed.unwrap_or_default(), "*"))?;
-        let is_service = |app: &Value| {
-            app["labels"][PROJECT_LABEL].is_string()
-                && id_of(app).rsplit_once('/').is_some_and(|(of, _)| of == group)
+        let info = match master.get_optional(&format!("/v1/projects{group}")).await? {
+            Some(info) => info,
+            None => older_masters::project(master, &group).await?,
         };
-        let (services, others): (Vec<_>, Vec<_>) = apps.into_iter().partition(is_service);
-        for owner in services.iter().filter_map(|app| app["labels"][PROJECT_LABEL].as_str()) {
-            ensure!(
-                owner == project,
-                "the group {group} belongs to the project {owner}: choose a name with -p"
-            );
+        if let Some(other) = info.services.iter().find(|service| service.project != project) {
+            bail!("the group {group} belongs to the project {}: choose a name with -p", other.project);
         }
-        let (one_offs, services) = services.into_iter().partition(|app| app["startOnAttach"] == true);
-        Ok(Self { group, services, one_offs, has_other_apps: !others.is_empty() })
+        Ok(Self::of(info))
+    }
+
+    /// Reads all projects that the caller may see.
+    pub async fn all(master: &MasterClient) -> anyhow::Result<Vec<Self>> {
+        let projects = match master.get_optional("/v1/projects").await? {
+            Some(ProjectList { projects }) => projects,
+            None => older_masters::projects(master).await?,
+        };
+        Ok(projects.into_iter().map(Self::of).collect())
+    }
+
+    fn of(info: ProjectInfo) -> Self {
+        let has_other_apps = !info.other_apps.is_empty();
+        let mut deployed =
+            Self { group: info.group, services: Vec::new(), one_offs: Vec::new(), has_other_apps };
+        for ServiceInfo { name, project, one_off, app } in info.services {
+            let mut app = json!(app);
+            app["service"] = name.into();
+            app["project"] = project.into();
+            if one_off { &mut deployed.one_offs } else { &mut deployed.services }.push(app);
+        }
+        deployed
     }
 
     /// Returns the ids of the group's shared volumes, by their names.
@@ -76,7 +92,7 @@ pub fn id_of(object: &Value) -> &str {
 
 /// Returns the name of the service that an app runs.
 pub fn service_of(app: &Value) -> &str {
-    app["labels"][SERVICE_LABEL].as_str().unwrap_or_default()
+    app["service"].as_str().unwrap_or_default()
 }
 
 /// Lists the secrets that the caller may use.
@@ -109,7 +125,7 @@ pub async fn list(
         own().flat_map(|route| &route.problem).for_each(|problem| rows.add_note(problem));
         // The app may be gone by now.
         let status: AppStatus = app_status(master, id_of(app)).await.unwrap_or_default();
-        status.waits.iter().take(1).for_each(|wait| rows.add_note(&reason_and_advice(wait)));
+        status.waits.iter().take(1).for_each(|wait| rows.add_note(&wait.reason_and_advice()));
     }
     Ok(Listing::Lines(rows.lines(&[], &format!("no such service is deployed in {}", deployed.group))))
 }
@@ -156,8 +172,6 @@ fn state<'r>(app: &Value, mut routes: impl Iterator<Item = &'r RouteInfo>, now: 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -13,7 +13,6 @@ use spec::wire::TaskControl;
 
 use super::control;
 use super::deployed::{DeployedProject, REMOVAL};
-use super::progress::{self, ServiceLines};
 use super::services::{self, DockerState, Service, containers, state_of};
 use crate::args::{DownArgs, Output, RmArgs};
 use crate::limits::TEXT_FILE_BYTES_MAX;
@@ -23,7 +22,7 @@ use crate::shared::backups::await_queued;
 use crate::shared::ids::url_segment;
 use crate::shared::question::confirm;
 use crate::shared::releases;
-use crate::shared::wait::AcceptedChange;
+use crate::shared::wait::{AcceptedChange, wait_for_services};
 
 pub async fn down(
     master: &MasterClient,
@@ -152,10 +151,9 @@ pub async fn remove(
     }
     let mut results = Vec::new();
     for (part, change) in changes {
-        let (is_removed, result) =
-            progress::follow(master, change, ServiceLines::of(part), &REMOVAL, 0).await?;
-        ensure!(is_removed, "the removal is not complete");
-        results.push(result);
+        let report = wait_for_services(master, change, super::services::lines_of(part), &REMOVAL, 0).await?;
+        ensure!(report.has_succeeded(), "the removal is not complete");
+        results.push(report.json());
     }
     Ok(results)
 }

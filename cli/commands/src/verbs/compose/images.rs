@@ -12,7 +12,7 @@ use base::time::Timestamp;
 use client::{ClientError, MasterClient, Method, StatusCode};
 use compose::Project;
 use compose::translate::definition::AppDefinition;
-use compose::translate::{ImageBuild, PROJECT_LABEL, Translation, group_id};
+use compose::translate::{ImageBuild, Translation, group_id};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 use spec::task::image::pushed_name;
@@ -87,17 +87,25 @@ pub async fn prepare(
     let pushed = |name: &str| current_image(&list.images, name, &group);
     default_to_agents(master, &mut translation.builds).await;
     let mut built = BTreeSet::new();
-    for build in translation.builds.iter().filter(|_| !options.no_build) {
+    let mut wanted = Vec::new();
+    for build in if options.no_build { &[][..] } else { &translation.builds } {
         if options.build || needs_build(master, build, pushed(&build.image)).await {
             built.insert(build.image.as_str());
-            match options.plan {
-                true => terminal::print_error(&format!("note: {} would be built and pushed", build.image)),
-                false => build_image(build, project).await?,
-            }
+            wanted.push(build);
         } else {
-            terminal::print_error(&format!("note: {} is not built again without --build", build.image));
+            super::notes::note(&format!("{} is not built again without --build", build.image));
         }
     }
+    if options.plan {
+        built
+            .iter()
+            .for_each(|image| terminal::print_error(&format!("note: {image} would be built and pushed")));
+    } else {
+        for build in merged(wanted) {
+            build_image(&build, project).await?;
+        }
+    }
+
     let find = async |(service, app): (&String, &AppDefinition)| {
         let name = app.image();
         let is_own = translation.local_images.contains(name);
@@ -352,12 +360,8 @@ pub async fn remove(
         services.iter().partition(|app| only.is_empty() || only.iter().any(|name| name == service_of(app)));
     let names = removed.into_iter().filter_map(|app| {
         let name = &image_of(app).filter(|_| left.iter().all(|other| image_of(other) != image_of(app)))?;
-        (all || name.eq_ignore_ascii_case(&format!(
-            "{}-{}",
-            app["labels"][PROJECT_LABEL].as_str()?,
-            service_of(app)
-        )))
-        .then(|| pushed_name(name))
+        (all || name.eq_ignore_ascii_case(&format!("{}-{}", app["project"].as_str()?, service_of(app))))
+            .then(|| pushed_name(name))
     });
     let pushed = master.get::<ImageList>(PATH).await?.images;
     for name in names.cold_collect::<BTreeSet<_>>() {
@@ -407,6 +411,26 @@ async fn needs_build(master: &MasterClient, build: &ImageBuild, pushed: Option<&
 }
 
 /// Builds an image. Docker's output goes to standard error, since standard output has the result of the deployment.
+/// Joins the builds that differ only in the names of their images.
+fn merged<'a>(builds: impl IntoIterator<Item = &'a ImageBuild>) -> Vec<ImageBuild> {
+    let is_tag = |arg: &&String| arg.starts_with("--tag=");
+    let recipe = |build: &ImageBuild| {
+        (build.dockerfile.clone(), Vec::from_iter(build.args.iter().filter(|arg| !is_tag(arg)).cloned()))
+    };
+
+    let mut merged: Vec<ImageBuild> = Vec::new();
+    for build in builds {
+        match merged.iter_mut().find(|other| recipe(other) == recipe(build)) {
+            Some(same) => {
+                same.image = format!("{}, {}", same.image, build.image);
+                same.args.splice(..0, build.args.iter().filter(is_tag).cloned());
+            }
+            None => merged.push(build.clone()),
+        }
+    }
+    merged
+}
+
 async fn build_image(build: &ImageBuild, project: &Project) -> anyhow::Result<()> {
     terminal::print_error(&format!("building {}", build.image));
     let mut docker = Command::new("docker");

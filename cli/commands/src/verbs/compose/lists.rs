@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
-use api::{AppList, TaskInfo};
+use api::TaskInfo;
 use base::cold::ColdCollect;
 use client::MasterClient;
 use compose::Options;
-use compose::translate::PROJECT_LABEL;
 use serde_json::{Value, json};
 
 use super::deployed;
@@ -135,8 +134,10 @@ pub async fn ls(
     all: bool,
     format: &FormatArgs,
 ) -> anyhow::Result<Listing> {
-    let path = format!("/v2/apps?label={PROJECT_LABEL}&embed=apps.tasks&embed=apps.counts");
-    let AppList::<ServiceOutline> { apps } = master.get(&path).await?;
+    let mut apps = Vec::new();
+    for deployed in deployed::DeployedProject::all(master).await? {
+        apps.extend(services::all_of(&deployed)?);
+    }
     let mut projects: BTreeMap<String, BTreeMap<String, u32>> = BTreeMap::new();
     for record in apps.iter().flat_map(records_of).filter(|record| all || record["State"] != "exited") {
         *projects

@@ -73,7 +73,7 @@ pub fn pinned_context(verb: &Verb) -> anyhow::Result<Option<String>> {
 /// Reads a project, and prints its warnings.
 pub fn load(options: &Options) -> anyhow::Result<Project> {
     let project = compose::load(options)?;
-    project.warnings.iter().for_each(|warning| warn(warning));
+    project.warnings.iter().for_each(|warning| super::notes::warn(warning));
     Ok(project)
 }
 
@@ -122,7 +122,7 @@ pub fn translate(
     let surroundings = Surroundings { local_path: &local_path, stores_secrets, volumes };
     let translation = compose::translate::translate(project, &surroundings)
         .map_err(|Untranslatable(errors)| refusal(&errors, &[]))?;
-    translation.warnings.iter().for_each(|warning| warn(warning));
+    translation.warnings.iter().for_each(|warning| super::notes::warn(warning));
     Ok(translation)
 }
 

@@ -11,9 +11,9 @@ mod images;
 mod lists;
 mod local;
 mod network;
+mod notes;
 mod older_masters;
 mod one_off;
-mod progress;
 mod releases;
 mod secrets;
 mod services;
@@ -46,6 +46,9 @@ pub async fn run(
     verb: ComposeVerb,
 ) -> anyhow::Result<ExitCode> {
     let mut options = local::options(project)?;
+    if matches!(&verb, ComposeVerb::Up(args) if !args.plan) {
+        notes::recall(master, &options).await;
+    }
     match &verb {
         ComposeVerb::Up(_)
         | ComposeVerb::Run(_)
@@ -65,7 +68,7 @@ pub async fn run(
     match verb {
         ComposeVerb::Versions => list_releases(master, output, &group()?).await?.print()?,
         ComposeVerb::Rollback { release, plan, wait } => {
-            return releases::roll_back(master, output, &group()?, release, plan, &wait).await;
+            return crate::shared::releases::roll_back(master, output, &group()?, release, plan, &wait).await;
         }
         ComposeVerb::Env { verb } => variables::run(master, output, &options, verb).await?,
         ComposeVerb::Protect { off } => {
@@ -99,7 +102,7 @@ pub async fn run(
         ComposeVerb::Start(args) => {
             let services = control::with_dependencies(named(&args.services).await?, named(&[]).await?);
             anyhow::ensure!(!services.is_empty(), "there is no container to start; `up` creates them");
-            control::apply_within(master, services, &TaskControl::Start, args.wait, args.wait_timeout, None)
+            control::apply_within(master, services, &TaskControl::Start, args.wait, args.wait_timeout)
                 .await?;
         }
         ComposeVerb::Stop(stop) => {

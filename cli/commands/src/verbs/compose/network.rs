@@ -7,7 +7,7 @@ use api::{MasterList, NetworkAddressInfo, NetworkStatus, RouteList};
 use base::cold::ColdCollect;
 use client::MasterClient;
 use compose::translate::definition::{AppDefinition, Route};
-use compose::translate::{PROJECT_LABEL, Translation, runs_traefik};
+use compose::translate::{Translation, runs_traefik};
 use serde_json::{Value, json};
 use spec::app::Publication;
 use spec::app::cluster_network::{DIRECT_PORTS_LABEL, SEGMENTS_LABEL};
@@ -16,7 +16,6 @@ use spec::policy::ALL;
 use super::deployed::{DeployedProject, id_of};
 use super::local;
 use crate::host::shell::quote;
-use crate::output::terminal;
 
 /// The label of an app, before the number of a port in the files, that has the port which it publishes instead.
 const MOVED_PORT_LABEL: &str = "gantry.moved-port.";
@@ -44,7 +43,7 @@ pub async fn move_ports(
             let given = moves.iter().rfind(|(from, _)| *from == written).map(|(_, to)| *to);
             *port = given.or(earlier).unwrap_or(written);
             if *port != written {
-                terminal::print_error(&format!("note: the port {written} is published as {port}"));
+                super::notes::note(&format!("the port {written} is published as {port}"));
                 labels.insert(label, port.to_string());
             }
             published.insert((written, *port, is_tcp));
@@ -52,8 +51,8 @@ pub async fn move_ports(
     }
     for (service, app) in &mut translation.apps {
         if keep_proxied(app, &deployed.services) {
-            terminal::print_error(&format!(
-                "note: the ports of {service} stay behind the proxy and the machines' firewalls, so it sees no client's address until `down`"
+            super::notes::note(&format!(
+                "the ports of {service} stay behind the proxy and the machines' firewalls, so it sees no client's address until `down`"
             ));
         }
     }
@@ -145,12 +144,8 @@ pub async fn leave_routers(
     if !translation.apps.values().any(AppDefinition::has_undecided_router) {
         return Ok(());
     }
-    let listed: Value = master.get(&format!("/v2/apps?label={PROJECT_LABEL}")).await?;
-    let others = listed["apps"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter(|app| !id_of(app).starts_with(&format!("{group}/")));
+    let projects = DeployedProject::all(master).await?;
+    let others = projects.iter().filter(|other| other.group != group).flat_map(|other| &other.services);
     for proxy in others.filter(|app| runs_traefik(app)) {
         let theirs = proxy["networks"][0]["labels"][SEGMENTS_LABEL].as_str().unwrap_or_default();
         for (service, app) in translation.apps.iter_mut().filter(|(_, app)| app.has_undecided_router()) {

@@ -17,14 +17,13 @@ use spec::wire::exec::ExecOptions;
 use tokio::time::sleep;
 
 use super::deployed::{DeployedProject, REMOVAL};
-use super::progress::ServiceLines;
 use super::{control, local, services, up};
 use crate::args::{OneOffArgs, Output, UpArgs};
 use crate::host::ended_by_signal::StopSignals;
 use crate::output::terminal;
 use crate::shared::apps::app_status;
 use crate::shared::exec::Session;
-use crate::shared::wait::{POLL_INTERVAL, reason_and_advice};
+use crate::shared::wait::{POLL_INTERVAL, ServiceLines};
 
 pub async fn run(master: &MasterClient, options: &Options, args: &OneOffArgs) -> anyhow::Result<ExitCode> {
     let service = &args.process.words[0];
@@ -47,6 +46,7 @@ pub async fn run(master: &MasterClient, options: &Options, args: &OneOffArgs) ->
     crate::host::ended_by_signal::continue_when_unread();
     let app = release.translation.apps.remove(service).context("the service has no app")?;
     release.translation.apps = [(service.clone(), into_one_off(app, &id))].into();
+    release.parts.start.clear();
     let since = release.send(master).await?.version;
     let mut may_run = false;
     let (result, is_kept) = tokio::select! {
@@ -103,7 +103,7 @@ async fn prepare(
             let condition = needed[app.definition.name()]["condition"].as_str();
             condition.is_some_and(|condition| condition != "service_started") && !control::is_ready(app)
         });
-        control::apply_within(master, unready, &TaskControl::Start, true, REMOVAL.timeout, None).await?;
+        control::apply_within(master, unready, &TaskControl::Start, true, REMOVAL.timeout).await?;
     }
     let alone = UpArgs { services: vec![service.clone()], no_deps: true, ..common() };
     Ok(up::prepare(master, own, &alone).await?.0)
@@ -232,9 +232,9 @@ async fn placed_task(master: &MasterClient, id: &str, service: &str) -> anyhow::
             ensure!(
                 wait.cause() != WaitKind::Infeasible,
                 "no machine can run it: {}",
-                reason_and_advice(wait)
+                wait.reason_and_advice()
             );
-            lines.set(id, "Waiting", Some(&reason_and_advice(wait)));
+            lines.set(id, "Waiting", Some(&wait.reason_and_advice()));
         }
         sleep(POLL_INTERVAL).await;
     }

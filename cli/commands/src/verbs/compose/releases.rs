@@ -1,6 +1,6 @@
 //! The release that `up` sends: its plan, its commit and expiry, and what is said about it.
 
-use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::ensure;
 use api::{DeploymentResult, ReleaseDocument, ReleaseList, ReleasePlan};
@@ -10,17 +10,17 @@ use compose::translate::Translation;
 use serde_json::{Value, json};
 
 use super::deployed::{DeployedProject, id_of, service_of};
-use super::progress::{self, ServiceLines};
+use super::services::{self, Service};
 use super::up::QUERY;
 use super::{down, local, older_masters};
-use crate::args::{Expires, Output, UpArgs, WaitArgs};
+use crate::args::{Expires, UpArgs};
 use crate::host::git;
-use crate::output::table::print_json;
 use crate::output::terminal;
 use crate::shared::listing::parse;
 use crate::shared::question::confirm;
 use crate::shared::releases;
 use crate::shared::uploads::images::name_all;
+use crate::shared::wait::{AcceptedChange, ServiceLines};
 
 /// Least time that a preview gets for its uploads.
 const PREPARATION_SECONDS: u32 = 3600;
@@ -35,6 +35,10 @@ pub struct PreparedRelease {
     pub query: String,
     /// Whether the masters take it as one change.
     pub is_whole: bool,
+    /// The ids of the apps that have to run, including those that `--no-recreate` leaves out.
+    pub selected: Vec<String>,
+    /// Whether the masters start those that are stopped.
+    pub starts_services: bool,
 }
 
 impl PreparedRelease {
@@ -68,7 +72,10 @@ impl PreparedRelease {
     }
 
     pub async fn send(&mut self, master: &MasterClient) -> anyhow::Result<DeploymentResult> {
-        let query = self.query.clone();
+        let mut query = self.query.clone();
+        if !query.is_empty() {
+            query += &super::notes::parameter();
+        }
         if self.is_whole {
             return Ok(master
                 .call(Method::PUT, &format!("/v1/release?{QUERY}{query}"), Some(&self.document()))
@@ -84,10 +91,38 @@ impl PreparedRelease {
             .await?)
     }
 
-    /// Returns the lines of the services that it changes or removes.
+    /// Returns the apps whose removal is a part of it. Older masters have removed them before.
+    fn removed_with_it(&self) -> Vec<&Value> {
+        if self.is_whole { self.removed().collect() } else { Vec::new() }
+    }
+
+    /// Returns what to wait for, once the masters have accepted it.
+    pub fn change(&self, answer: &DeploymentResult, visitors: Duration) -> AcceptedChange {
+        let group = &self.deployed.group;
+        let apps = self
+            .translation
+            .apps
+            .values()
+            .map(|app| app.id.clone())
+            .chain(self.started().map(|app| id_of(app).to_owned()));
+        let removed = self.removed_with_it().into_iter().map(|app| id_of(app).to_owned()).collect();
+        AcceptedChange::of_many(answer, group.clone(), apps.collect(), removed).of_project(group, visitors)
+    }
+
+    /// Returns the services that `--no-recreate` leaves out, and that it starts because they are stopped.
+    fn started(&self) -> impl Iterator<Item = &Value> {
+        self.deployed.services.iter().filter(|app| {
+            let is_stopped = parse::<Service>(app).is_ok_and(|service| services::has_stopped(&service));
+            is_stopped
+                && self.selected.iter().any(|id| id == id_of(app))
+                && !self.translation.apps.contains_key(service_of(app))
+        })
+    }
+
+    /// Returns the lines of the services that it changes, starts or removes.
     pub fn lines(&self) -> ServiceLines {
-        let removed = self.removed().filter(|_| self.is_whole).map(|app| (id_of(app), service_of(app)));
-        ServiceLines::new(self.translation.apps.iter().map(|(name, app)| (&*app.id, &**name)).chain(removed))
+        let others = self.started().chain(self.removed_with_it()).map(|app| (id_of(app), service_of(app)));
+        ServiceLines::new(self.translation.apps.iter().map(|(name, app)| (&*app.id, &**name)).chain(others))
     }
 }
 
@@ -109,6 +144,38 @@ pub fn query(project: &Project, args: &UpArgs, last: &ReleaseList, unbuilt: &[(S
     }
     let expires = args.expiry.expires.map(|expires| format!("&expires={expires}")).unwrap_or_default();
     releases::query_of_commit(&args.release, commit) + &expires
+}
+
+/// Warns, and asks at a terminal, before a checkout replaces newer work or repeats a release that the masters have rolled back.
+pub async fn check_checkout(project: &Project, args: &UpArgs, known: &ReleaseList) -> anyhow::Result<()> {
+    let (Some((commit, is_dirty)), Some(last)) = (git::head(&project.directory), known.releases.first())
+    else {
+        return Ok(());
+    };
+    let failed = known.releases.get(1).filter(|before| before.rolled_back && last.origin.by == "auto-revert");
+
+    let warning = if let Some(failed) = failed
+        && failed.origin.commit.as_ref() == Some(&commit)
+        && !is_dirty
+    {
+        format!(
+            "release {} had this commit too, and was rolled back by {}",
+            failed.origin.number,
+            releases::origin(&last.origin)
+        )
+    } else if last.origin.commit.as_ref().is_some_and(|deployed| git::is_behind(&project.directory, deployed))
+    {
+        format!(
+            "this checkout lacks what is deployed, {}. Did you forget `git pull`?",
+            releases::origin(&last.origin)
+        )
+    } else {
+        return Ok(());
+    };
+
+    local::warn(&warning);
+    ensure!(args.yes || args.plan || confirm("Deploy it anyway? [y/N]").await?, "nothing was changed");
+    Ok(())
 }
 
 /// Asks at a terminal before a service loses members, or one that has data restarts for anything but a new image or new files.
@@ -175,53 +242,4 @@ pub async fn report(
     result["urls"] = routes.iter().map(|route| route.url.as_str()).collect();
     result["routes"] = routes.iter().map(|route| json!({"app": route.app, "url": route.url})).collect();
     Ok(())
-}
-
-/// Says after a failure which services run which release, and how they all go back.
-pub async fn advise_rollback(master: &MasterClient, project: &str, version: base::time::Timestamp) {
-    let Ok(deployed) = DeployedProject::read(master, project).await else { return };
-    let path = format!("/v1/plan/rollback{}?force=true", deployed.group);
-    let Ok(ReleasePlan { release: Some(number), .. }) = master.call(Method::POST, &path, None).await else {
-        return;
-    };
-    let changed = deployed.services.iter().filter(|app| app["version"] == json!(version));
-    let (old, new): (Vec<_>, Vec<_>) = changed.partition(|app| app["tasksOutdated"].as_u64() > Some(0));
-    if old.is_empty() && new.is_empty() {
-        return;
-    }
-    let new = new.into_iter().filter(|app| app["proven"] == true);
-    let [old, new] =
-        [old, new.collect()].map(|apps| Vec::from_iter(apps.into_iter().map(service_of)).join(", "));
-    if !old.is_empty() && !new.is_empty() {
-        terminal::print_error(&format!(
-            "the project is now a mixture: the new release has {new}, and the old one still {old}"
-        ));
-    }
-    let is_protected = releases::known(master, &deployed.group).await.protected.is_some();
-    let option = if is_protected { " --override-protection" } else { "" };
-    terminal::print_error(&format!(
-        "to return all of it to release {number}: `clusterctl rollback {}{option}`",
-        deployed.group
-    ));
-}
-
-/// `compose rollback`, with the output of `up`.
-pub async fn roll_back(
-    master: &MasterClient,
-    output: Output,
-    group: &str,
-    release: Option<String>,
-    only_plans: bool,
-    wait: &WaitArgs,
-) -> anyhow::Result<ExitCode> {
-    let Some(change) = releases::roll_back(master, output, group, release, only_plans).await? else {
-        return Ok(ExitCode::SUCCESS);
-    };
-    let ids = change.apps.clone();
-    let lines = ServiceLines::new(ids.iter().map(|id| (&**id, id.rsplit('/').next().unwrap_or(id))));
-    let (has_succeeded, result) = progress::follow(master, change, lines, wait, 0).await?;
-    if output == Output::Json {
-        print_json(&result)?;
-    }
-    Ok(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -22,9 +22,7 @@ pub fn take_missing_from_cluster(project: &mut Project, stored: &[String]) {
             || secret["environment"].as_str().is_some_and(|name| !project.environment.contains_key(name));
         let name = format!("{}/{key}", &group[1..]);
         if is_missing && stored.contains(&name) {
-            terminal::print_error(&format!(
-                "note: the secret {name} is not in this checkout, and keeps its value"
-            ));
+            super::notes::note(&format!("the secret {name} is not in this checkout, and keeps its value"));
             *secret = json!({"external": true, "name": key});
         }
     }

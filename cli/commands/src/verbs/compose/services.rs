@@ -7,7 +7,6 @@ use api::{AppInfo, TaskInfo, TaskPhase};
 use base::cold::ColdSort;
 use client::MasterClient;
 use compose::Options;
-use compose::translate::{PROJECT_LABEL, SERVICE_LABEL};
 use serde::Deserialize;
 use serde_json::Value;
 use spec::app::DependencyCondition;
@@ -16,6 +15,7 @@ use spec::wire::RestartStage;
 use super::deployed::DeployedProject;
 use crate::args::ReplicaArg;
 use crate::shared::listing::parse;
+use crate::shared::wait::ServiceLines;
 
 /// The app of a service or of `run`, with its tasks.
 pub type Service = AppInfo<ServiceOutline>;
@@ -25,6 +25,9 @@ pub type Service = AppInfo<ServiceOutline>;
 #[serde(default, rename_all = "camelCase")]
 pub struct ServiceOutline {
     pub id: String,
+    /// These two are not of the definition: see [`DeployedProject`].
+    service: String,
+    project: String,
     pub labels: BTreeMap<String, String>,
     pub instances: u32,
     pub version: Option<base::time::Timestamp>,
@@ -42,7 +45,7 @@ pub struct ServiceOutline {
 
 impl ServiceOutline {
     pub fn name(&self) -> &str {
-        self.labels.get(SERVICE_LABEL).map_or("", String::as_str)
+        &self.service
     }
 
     /// Returns the number of the container at a position. A member keeps its own while others are missing.
@@ -51,7 +54,7 @@ impl ServiceOutline {
     }
 
     pub fn project(&self) -> &str {
-        self.labels.get(PROJECT_LABEL).map_or("", String::as_str)
+        &self.project
     }
 }
 
@@ -78,6 +81,12 @@ pub fn all_of(deployed: &DeployedProject) -> anyhow::Result<Vec<Service>> {
     Ok(deployed.services.iter().chain(&deployed.one_offs).map(parse).collect::<Result<_, _>>()?)
 }
 
+/// Returns a line of progress for each.
+pub fn lines_of(services: &[Service]) -> ServiceLines {
+    let apps = services.iter().map(|service| &service.definition);
+    ServiceLines::new(apps.map(|app| (&*app.id, if app.start_on_attach { &app.id } else { app.name() })))
+}
+
 /// Returns the tasks of a service in the order of their numbers.
 pub fn containers(service: &Service) -> Vec<&TaskInfo> {
     let mut tasks: Vec<_> = service.tasks.iter().flatten().collect();
@@ -102,6 +111,15 @@ pub fn state_of(task: &TaskInfo) -> DockerState {
         None if task.started_at.is_none() => DockerState::Created,
         _ => DockerState::Running,
     }
+}
+
+/// Whether `up` would start a service again: a container of it is stopped, or it has ended and nothing waits for its completion.
+pub fn has_stopped(service: &Service) -> bool {
+    let containers = containers(service);
+    let has_ended =
+        containers.is_empty() && service.finished.is_some() && !service.definition.run_to_completion;
+    service.scheduled_runs.is_none()
+        && (has_ended || containers.iter().any(|task| state_of(task) == DockerState::Exited))
 }
 
 /// Returns a service with the container that `--index` names, or with all that have started, running ones first. There is at least one.

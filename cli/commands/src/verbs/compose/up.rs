@@ -1,25 +1,22 @@
-//! `clusterctl compose up`: checks a project with the masters, sends them what it needs, and deploys it.
+//! `clusterctl compose up`. [`prepare`] has the phases up to the release: read what the cluster has, translate the files, check the
+//! apps, build the images, assemble the release, plan it and ask, and upload. [`run`] then sends it, waits, and reports.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use api::{ReleaseDocument, ReleaseEffects, ReleasePlan, RouteInfo, TaskPhase};
-use base::cold::ColdCollect;
+use api::{ReleaseDocument, ReleaseEffects, ReleaseList, ReleasePlan};
 use base::time::Timestamp;
 use client::MasterClient;
 use compose::Project;
 use compose::translate::Translation;
 use compose::translate::definition::AppDefinition;
 use serde_json::Value;
-use spec::wire::TaskControl;
 
 use super::deployed::{DeployedProject, id_of, service_of};
-use super::progress::{self, ServiceLines};
 use super::releases::{self, PreparedRelease};
-use super::services::{self, DockerState};
-use super::{check, control, images, local, network, older_masters, secrets, volumes};
+use super::{check, images, local, network, notes, older_masters, secrets, volumes};
 use crate::args::{ChangeArgs, Expires, Output, UpArgs, WaitArgs};
 use crate::output::table::print_json;
 use crate::output::terminal;
@@ -29,7 +26,7 @@ use crate::shared::plan;
 use crate::shared::releases::print_effects;
 use crate::shared::routes::print_urls;
 use crate::shared::uploads::files::LocalFiles;
-use crate::shared::wait::AcceptedChange;
+use crate::shared::wait::wait_for_services;
 
 /// The files describe the whole project, so they supersede any deployment of it.
 pub(super) const QUERY: &str = "force=true&partialUpdate=false&strict=true";
@@ -49,6 +46,9 @@ pub async fn deploy_file(
         "--wipe is not for Compose files: `clusterctl compose down --volumes` deletes their data"
     );
     let options = local::options(local::project_of_file(file))?;
+    if !change.plan {
+        notes::recall(master, &options).await;
+    }
     let project = local::load(&super::variables::added_to(master, &options).await?)?;
     let ChangeArgs { wait, max_failures, plan, push, release, .. } = change;
     let (no_wait, wait_timeout) = (wait.detach, wait.timeout);
@@ -72,123 +72,14 @@ pub fn scale(project: &mut Project, counts: &[(String, u32)]) -> anyhow::Result<
     Ok(())
 }
 
-/// Checks the services, and unless this is a plan, sends their images, files and data. Returns the release, its plan, and the ids
-/// of the apps that were asked for, including those that `--no-recreate` leaves as they are.
-pub(super) async fn prepare(
-    master: &MasterClient,
-    project: &Project,
-    args: &UpArgs,
-) -> anyhow::Result<(PreparedRelease, Value, BTreeSet<String>)> {
-    require_0_5(master, "Compose projects from this version of clusterctl").await?;
-    let deployed = DeployedProject::read(master, &project.name).await?;
-    let last = crate::shared::releases::read(master, &deployed.group).await?;
-    check::require_current_agents(master, &deployed.services).await?;
-    // A token of one group may not be allowed to ask, but only a cluster with a CA has tokens.
-    let stores_secrets = !matches!(master.get_optional::<Value>("/v1/ca").await, Ok(None));
-    let volumes = volumes::names(master, &deployed.group).await?;
-    let stored =
-        Vec::from_iter(super::deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name));
-    let project = &mut project.clone();
-    secrets::take_missing_from_cluster(project, &stored);
-    let mut translation = local::translate(project, stores_secrets, volumes)?;
-    if !last.takes_releases {
-        older_masters::adapt(&mut translation)?;
-    }
-    if !args.is_for_run && args.expiry.expires.map_or(!last.expiries.is_empty(), |it| it != Expires::Never) {
-        pause_schedules(&mut translation);
-    }
-    network::move_ports(master, &deployed, &mut translation, &args.move_port).await?;
-    network::leave_routers(master, &deployed.group, &mut translation).await?;
-    let is_orphan = |app: &&Value| {
-        let service = service_of(app);
-        !translation.apps.contains_key(service) && !project.disabled.iter().any(|name| name == service)
-    };
-    let mut orphans: Vec<&Value> = deployed.services.iter().filter(is_orphan).collect();
-    let selected = select(&mut translation, args, &deployed.services, master.now())?;
-    let mut files = LocalFiles::default();
-    for (service, app) in &mut translation.apps {
-        app.files_owner = local::owner_of_files(app, &project.directory).filter(|_| last.takes_releases);
-        local::read_files(&mut files, app, &place(project, service)).await?;
-    }
-    if !orphans.is_empty() && !args.remove_orphans {
-        let ids: Vec<&str> = orphans.drain(..).map(id_of).collect();
-        local::warn(&format!("the project no longer has {}; --remove-orphans removes them", ids.join(", ")));
-    }
-    volumes::check_members(master, &deployed, &translation, &args.data).await?;
-    check::check(master, project, &translation, &orphans, args).await?;
-    let checked = translation.apps.clone();
-    let images = images::prepare(master, project, &mut translation, args).await?;
-    let mut apps = translation.apps.values().zip(checked.values());
-    if apps
-        .any(|(now, before)| now.container != before.container || now.shared_volumes != before.shared_volumes)
-    {
-        // The images have added mounts.
-        check::check(master, project, &translation, &orphans, args).await?;
-    }
-    let data = volumes::plan(master, project, &deployed, &mut translation, &args.data, args.plan).await?;
-    let mut secrets = secrets::read_all(&translation, &args.data)?;
-    // A command is no release, so it changes no value that the services have.
-    secrets.retain(|secret| !args.is_for_run || !stored.contains(&secret.name));
-    releases::begin(master, &deployed.group, args).await?;
-    let parts = ReleaseDocument {
-        remove: orphans.into_iter().map(|app| id_of(app).to_owned()).collect(),
-        secrets: Some(secrets),
-        images: images.upload(master, &translation).await?,
-        ..ReleaseDocument::default()
-    };
-    let query = releases::query(project, args, &last, &images.unbuilt);
-    let mut release = PreparedRelease { deployed, translation, parts, query, is_whole: last.takes_releases };
-    if args.is_for_run && args.no_deps {
-        let runs = |name: &&String| {
-            release.deployed.services.iter().any(|app| app["pushedImages"].get(name).is_some())
-        };
-        for name in release.parts.images.iter().map(|image| &image.name).filter(runs) {
-            local::warn(&format!(
-                "this runs your build of {name}, not the deployed one. The next `up` or `clusterctl restart APP` deploys yours"
-            ));
-        }
-        // The caller changes this definition, and no service restarts.
-        files.upload(master).await?;
-        data.send(master, &mut release.translation).await?;
-        return Ok((release, Value::Null, selected));
-    }
-    let planned = plan::despite_protection(master, args.plan, async || release.plan(master).await).await?;
-    let plan: ReleasePlan = parse(&planned)?;
-    secrets::refuse_outdated(&plan.effects.outdated_secrets)?;
-    if project.has_stored_variables || last.protected.is_some() {
-        secrets::refuse_changed_files(&release, &plan.effects.changed_secrets)?;
-    }
-    let replaced = Vec::from_iter(plan.plan.apps.iter().filter(|app| app.replaced > 0).map(|app| &*app.app));
-    volumes::refuse_changed_files(master, &release.deployed, &release.translation, &replaced, &args.data)
-        .await?;
-    if !args.plan {
-        if !args.yes {
-            releases::confirm_restarts(master, &plan).await?;
-        }
-        files.upload(master).await?;
-        data.send(master, &mut release.translation).await?;
-    }
-    Ok((release, planned, selected))
-}
-
-fn pause_schedules(translation: &mut Translation) {
-    for (service, app) in
-        translation.apps.iter_mut().filter(|(name, _)| translation.paused_in_previews.contains(*name))
-    {
-        terminal::print_error(&format!(
-            "note: a preview does not run {service}, unless its x-schedule has `previews: true`"
-        ));
-        app.instances = Some(0);
-    }
-}
-
+/// Deploys a project, and waits for the outcome.
 pub async fn run(
     master: &MasterClient,
     output: Output,
     project: &Project,
     args: &UpArgs,
 ) -> anyhow::Result<ExitCode> {
-    let (mut release, planned, selected) = prepare(master, project, args).await?;
+    let (mut release, planned) = prepare(master, project, args).await?;
     // The plan and the addresses at the end show the new routes and images.
     let ReleasePlan { effects, plan: of_apps, .. } = parse(&planned)?;
     let effects = ReleaseEffects { added_routes: Vec::new(), changed_images: Vec::new(), ..effects };
@@ -197,64 +88,269 @@ pub async fn run(
         Listing::of(output, planned, |plan| plan::lines(&plan))?.print()?;
         return Ok(ExitCode::SUCCESS);
     }
-    let changed = Vec::from_iter(
-        of_apps.apps.iter().filter(|app| app.created || !app.changes.is_empty()).map(|app| &app.app),
-    );
-    let mut ended = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
-    // A container that exits from here on has had its run.
-    let has_stopped = |app: &&services::Service| app.tasks.iter().flatten().any(is_stopped);
-    let stopped = ended.iter().filter(has_stopped).map(|app| app.definition.id.clone());
-    let stopped = stopped.filter(|id| selected.contains(id)).cold_collect::<BTreeSet<_>>();
-    // Nothing waits for such a service, so it may be a server that was shut down. Its start is a deployment of its own, which comes
-    // before the release unless it has to wait for that.
-    ended.retain(|app| {
-        let outline = &app.definition;
-        app.finished.as_ref().is_some_and(|finished| finished.succeeded >= outline.instances)
-            && (services::containers(app).is_empty()
-                && !outline.run_to_completion
-                && app.scheduled_runs.is_none())
-            && (selected.contains(&outline.id) && !changed.contains(&&outline.id))
-    });
-    let (later, first) =
-        ended.into_iter().partition(|app| app.definition.dependencies.iter().any(|id| changed.contains(&id)));
-    let lines = release.lines();
-    if release.translation.apps.is_empty() && release.parts.remove.is_empty() {
-        start(master, first, None, args).await?;
-        return start_stopped(master, project, &stopped, None, args).await.map(|()| ExitCode::SUCCESS);
-    }
-    start(master, first, Some(&lines), args).await?;
+
     super::anonymous::carry_over(master, &release.translation).await?;
     let answer = release.send(master).await?;
     print_effects(&effects, false);
-    let PreparedRelease { deployed, translation, parts, is_whole, .. } = release;
-    let ids: Vec<String> = translation.apps.values().map(|app| app.id.clone()).collect();
-    let removed = if is_whole { parts.remove } else { Vec::new() };
-    let change = AcceptedChange::of_many(&answer, deployed.group.clone(), ids.clone(), removed);
-    start_stopped(master, project, &stopped, Some(&lines), args).await?;
-    let wait = WaitArgs { force: true, detach: args.no_wait, timeout: args.wait_timeout };
-    let (has_succeeded, mut result) =
-        progress::follow(master, change, lines, &wait, args.max_failures).await?;
-    if has_succeeded {
-        start(master, later, None, args).await?;
-    } else if !args.is_for_run {
-        releases::advise_rollback(master, &project.name, answer.version).await;
+    if !release.starts_services {
+        older_masters::start_stopped(master, &release.deployed, &release.selected, args.wait_timeout).await?;
     }
+
+    let wait = WaitArgs { force: true, detach: args.no_wait, timeout: args.wait_timeout };
+    let change = release.change(&answer, args.watch_visitors.unwrap_or_default());
+    let report = wait_for_services(master, change, release.lines(), &wait, args.max_failures).await?;
+
+    let PreparedRelease { deployed, translation, .. } = &release;
+    let mut result = report.json();
     report_failovers(master, &deployed.group, answer.version).await;
     network::report_shared(master, &project.name, &deployed.group).await;
-    releases::report(master, &deployed, &answer, &mut result).await?;
+    releases::report(master, deployed, &answer, &mut result).await?;
+
     if output == Output::Json {
         print_json(&result)?;
-    } else if has_succeeded && !args.is_for_run {
-        print_urls(master, &ids).await;
+    } else if !args.is_for_run && (report.has_succeeded() || report.outcome.result == "unserved") {
+        print_urls(master, &Vec::from_iter(translation.apps.values().map(|app| app.id.clone()))).await;
+        let is_new = |id: &String| {
+            let mut changed = of_apps.apps.iter().filter(|app| app.app == *id);
+            changed.any(|app| app.created || app.changes.iter().any(|it| it.field.starts_with("schedule")))
+        };
+        for (service, app) in translation.apps.iter().filter(|(_, app)| is_new(&app.id)) {
+            print_next_runs(service, app, master.now());
+        }
     }
-    if has_succeeded && !args.no_wait {
-        let is_unserved = |route: &RouteInfo| route.problem.is_some() && ids.contains(&route.app);
-        ensure!(
-            !deployed.routes(master).await?.iter().any(is_unserved),
-            "the services run, but not all of their ports and domains are served"
-        );
+    Ok(if report.has_succeeded() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Checks the services, and unless this is a plan, sends their images, files and data. Returns the release and its plan.
+pub(super) async fn prepare(
+    master: &MasterClient,
+    project: &Project,
+    args: &UpArgs,
+) -> anyhow::Result<(PreparedRelease, Value)> {
+    let known = read(master, project, args).await?;
+    let mut project = project.clone();
+    secrets::take_missing_from_cluster(&mut project, &known.secrets);
+    let up = Up { master, project: &project, args, known };
+
+    let mut draft = up.translate().await?;
+    up.check(&draft).await?;
+    let images = up.build(&mut draft).await?;
+    let data =
+        volumes::plan(master, &project, &up.known.deployed, &mut draft.translation, &args.data, args.plan)
+            .await?;
+    let files = std::mem::take(&mut draft.files);
+    let is_protected = up.known.releases.protected.is_some();
+    let mut release = up.assemble(draft, &images).await?;
+
+    let planned = if args.is_for_run && args.no_deps {
+        // The caller changes this definition, and no service restarts.
+        warn_of_other_builds(&release);
+        Value::Null
+    } else {
+        plan_and_ask(master, &release, args, project.has_stored_variables || is_protected).await?
+    };
+
+    if !args.plan {
+        files.upload(master).await?;
+        data.send(master, &mut release.translation).await?;
     }
-    Ok(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok((release, planned))
+}
+
+/// What the cluster has of a project.
+struct Known {
+    deployed: DeployedProject,
+    releases: ReleaseList,
+    stores_secrets: bool,
+    /// The names of the secrets and of the volumes.
+    secrets: Vec<String>,
+    volumes: BTreeSet<String>,
+}
+
+/// The project as apps, before it has its images and data.
+struct Draft {
+    translation: Translation,
+    /// The deployed services that are to be removed.
+    orphans: Vec<Value>,
+    /// The ids of the apps that were asked for, including those that `--no-recreate` leaves as they are.
+    selected: BTreeSet<String>,
+    files: LocalFiles,
+}
+
+struct Up<'a> {
+    master: &'a MasterClient,
+    project: &'a Project,
+    args: &'a UpArgs,
+    known: Known,
+}
+
+async fn read(master: &MasterClient, project: &Project, args: &UpArgs) -> anyhow::Result<Known> {
+    require_0_5(master, "Compose projects from this version of clusterctl").await?;
+    let deployed = DeployedProject::read(master, &project.name).await?;
+    let releases = crate::shared::releases::read(master, &deployed.group).await?;
+    check::require_current_agents(master, &deployed.services).await?;
+    if !args.is_for_run {
+        releases::check_checkout(project, args, &releases).await?;
+    }
+
+    // A token of one group may not be allowed to ask, but only a cluster with a CA has tokens.
+    let stores_secrets = !matches!(master.get_optional::<Value>("/v1/ca").await, Ok(None));
+    let volumes = volumes::names(master, &deployed.group).await?;
+    let secrets = super::deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name).collect();
+    Ok(Known { deployed, releases, stores_secrets, secrets, volumes })
+}
+
+impl Up<'_> {
+    async fn translate(&self) -> anyhow::Result<Draft> {
+        let Self { master, project, args, known } = self;
+        let Known { deployed, releases, .. } = known;
+        let mut translation = local::translate(project, known.stores_secrets, known.volumes.clone())?;
+        if !releases.takes_releases {
+            older_masters::adapt(&mut translation)?;
+        }
+
+        let is_preview = args.expiry.expires.map_or(!releases.expiries.is_empty(), |it| it != Expires::Never);
+        if is_preview && !args.is_for_run {
+            pause_schedules(&mut translation);
+        }
+        network::move_ports(master, deployed, &mut translation, &args.move_port).await?;
+        network::leave_routers(master, &deployed.group, &mut translation).await?;
+
+        let is_orphan = |app: &&Value| {
+            let service = service_of(app);
+            !translation.apps.contains_key(service) && !project.disabled.iter().any(|name| name == service)
+        };
+        let mut orphans = Vec::from_iter(deployed.services.iter().filter(is_orphan).cloned());
+        let selected = select(&mut translation, args, &deployed.services, master.now())?;
+
+        let mut files = LocalFiles::default();
+        for (service, app) in &mut translation.apps {
+            if releases.takes_releases {
+                app.files_owner = local::owner_of_files(app, &project.directory);
+            }
+            local::read_files(&mut files, app, &place(project, service)).await?;
+        }
+
+        if !orphans.is_empty() && !args.remove_orphans {
+            let ids = Vec::from_iter(orphans.iter().map(id_of)).join(", ");
+            local::warn(&format!("the project no longer has {ids}; --remove-orphans removes them"));
+            orphans.clear();
+        }
+        volumes::check_members(master, deployed, &translation, &args.data).await?;
+        Ok(Draft { translation, orphans, selected, files })
+    }
+
+    /// Asks the masters whether they would take the apps.
+    async fn check(&self, draft: &Draft) -> anyhow::Result<()> {
+        let orphans = Vec::from_iter(&draft.orphans);
+        check::check(self.master, self.project, &draft.translation, &orphans, self.args).await
+    }
+
+    /// Builds and pins the images. They may add mounts, which are then checked too.
+    async fn build(&self, draft: &mut Draft) -> anyhow::Result<images::Images> {
+        let checked = draft.translation.apps.clone();
+        let images = images::prepare(self.master, self.project, &mut draft.translation, self.args).await?;
+
+        let mut apps = draft.translation.apps.values().zip(checked.values());
+        if apps.any(|(now, before)| {
+            now.container != before.container || now.shared_volumes != before.shared_volumes
+        }) {
+            self.check(draft).await?;
+        }
+        Ok(images)
+    }
+
+    /// Reads the secrets and uploads the images, which get their names only with the release.
+    async fn assemble(self, draft: Draft, images: &images::Images) -> anyhow::Result<PreparedRelease> {
+        let Self { master, project, args, known } = self;
+        let mut secrets = secrets::read_all(&draft.translation, &args.data)?;
+        if args.is_for_run {
+            // A command is no release, so it changes no value that the services have.
+            secrets.retain(|secret| !known.secrets.contains(&secret.name));
+        }
+
+        releases::begin(master, &known.deployed.group, args).await?;
+        let selected = Vec::from_iter(draft.selected);
+        let starts_services = known.releases.starts_services && known.releases.takes_releases;
+        let parts = ReleaseDocument {
+            remove: draft.orphans.iter().map(|app| id_of(app).to_owned()).collect(),
+            secrets: Some(secrets),
+            images: images.upload(master, &draft.translation).await?,
+            start: if starts_services { selected.clone() } else { Vec::new() },
+            ..ReleaseDocument::default()
+        };
+        Ok(PreparedRelease {
+            query: releases::query(project, args, &known.releases, &images.unbuilt),
+            deployed: known.deployed,
+            translation: draft.translation,
+            parts,
+            selected,
+            is_whole: known.releases.takes_releases,
+            starts_services,
+        })
+    }
+}
+
+/// Has the masters plan the release, refuses what would lose something unasked, and asks before services with data restart.
+async fn plan_and_ask(
+    master: &MasterClient,
+    release: &PreparedRelease,
+    args: &UpArgs,
+    guards_secret_files: bool,
+) -> anyhow::Result<Value> {
+    let planned = plan::despite_protection(master, args.plan, async || release.plan(master).await).await?;
+    let plan: ReleasePlan = parse(&planned)?;
+
+    secrets::refuse_outdated(&plan.effects.outdated_secrets)?;
+    if guards_secret_files {
+        secrets::refuse_changed_files(release, &plan.effects.changed_secrets)?;
+    }
+    let replaced = Vec::from_iter(plan.plan.apps.iter().filter(|app| app.replaced > 0).map(|app| &*app.app));
+    volumes::refuse_changed_files(master, &release.deployed, &release.translation, &replaced, &args.data)
+        .await?;
+
+    if !args.plan && !args.yes {
+        releases::confirm_restarts(master, &plan).await?;
+    }
+    Ok(planned)
+}
+
+fn warn_of_other_builds(release: &PreparedRelease) {
+    let runs =
+        |name: &&String| release.deployed.services.iter().any(|app| app["pushedImages"].get(name).is_some());
+    for name in release.parts.images.iter().map(|image| &image.name).filter(runs) {
+        local::warn(&format!(
+            "this runs your build of {name}, not the deployed one. The next `up` or `clusterctl restart APP` deploys yours"
+        ));
+    }
+}
+
+fn pause_schedules(translation: &mut Translation) {
+    let paused =
+        translation.apps.iter_mut().filter(|(name, _)| translation.paused_in_previews.contains(*name));
+    for (service, app) in paused {
+        notes::note(&format!("a preview does not run {service}, unless its x-schedule has `previews: true`"));
+        app.instances = Some(0);
+    }
+}
+
+/// Says when a service with a schedule runs, since a cron expression is easy to get wrong.
+fn print_next_runs(service: &str, app: &AppDefinition, now: Timestamp) {
+    let Some(schedule) = &app.schedule else { return };
+    let Some(zone) = spec::job::cron::time_zone(&schedule.timezone) else { return };
+    if app.instances == Some(0) {
+        return;
+    }
+
+    let times = std::iter::successors(schedule.next_run(now), |last| schedule.next_run(*last)).take(3);
+    let local = times.filter_map(|time| {
+        Some(time.to_jiff()?.to_zoned(zone.clone()).strftime("%a %Y-%m-%d %H:%M").to_string())
+    });
+    terminal::print_error(&format!(
+        "{service} runs next at {} ({})",
+        Vec::from_iter(local).join(", "),
+        schedule.timezone
+    ));
 }
 
 /// Prints what has happened to the project's volumes since a release. Starting a project sets off a failover that was due while it was down.
@@ -269,34 +365,6 @@ async fn report_failovers(master: &MasterClient, group: &str, released_at: Times
             local::warn(&format!("volume {}: {}", it.name, it.reason));
         }
     }
-}
-
-fn is_stopped(task: &api::TaskInfo) -> bool {
-    services::state_of(task) == DockerState::Exited
-        && task.outdated != Some(true)
-        && task.state() != TaskPhase::Killing
-}
-
-/// Starts the stopped containers of some apps, unless they are about to be replaced.
-async fn start_stopped(
-    master: &MasterClient,
-    project: &Project,
-    ids: &BTreeSet<String>,
-    lines: Option<&ServiceLines>,
-    args: &UpArgs,
-) -> anyhow::Result<()> {
-    let mut stopped = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
-    stopped.retain(|app| ids.contains(&app.definition.id) && app.tasks.iter().flatten().any(is_stopped));
-    start(master, stopped, lines, args).await
-}
-
-async fn start(
-    master: &MasterClient,
-    services: Vec<services::Service>,
-    lines: Option<&ServiceLines>,
-    args: &UpArgs,
-) -> anyhow::Result<()> {
-    control::apply_within(master, services, &TaskControl::Start, args.wait, args.wait_timeout, lines).await
 }
 
 pub(super) fn place(project: &Project, service: &str) -> String {
@@ -327,7 +395,9 @@ fn select(
         let recreated = (args.force_recreate && named.contains(name)).then(|| now.to_string());
         let recreated = recreated.or_else(|| Some(before?["labels"][RECREATED_LABEL].as_str()?.to_owned()));
         app.labels.extend(recreated.map(|time| (RECREATED_LABEL.to_owned(), time)));
-        app.dependency_conditions.take_if(|_| args.no_deps);
+        if args.no_deps {
+            app.dependency_conditions = None;
+        }
         ids.contains(&app.id) && !(args.no_recreate && before.is_some())
     });
     builds.retain(|build| apps.values().any(|app| app.image() == build.image));

@@ -206,6 +206,43 @@ fn is_impossible(days: &[CronPart], months: &[CronPart]) -> bool {
     !months.is_empty() && months.all(|month| first_day > LONGEST[month as usize - 1])
 }
 
+impl InvalidCron {
+    /// Says which field or limit is at fault in an expression that was refused.
+    pub fn reason_for(text: &str) -> String {
+        if text.len() > CRON_BYTES_MAX {
+            return format!("it is longer than {CRON_BYTES_MAX} bytes");
+        }
+        let upper = text.to_ascii_uppercase();
+        let fields = Vec::from_iter(upper.split_whitespace());
+        if !(5..=6).contains(&fields.len()) {
+            return format!("it has {} fields", fields.len());
+        }
+
+        let kinds = [
+            ("minute", MINUTE),
+            ("hour", HOUR),
+            ("day", DAY),
+            ("month", MONTH),
+            ("weekday", WEEKDAY),
+            ("year", YEAR),
+        ];
+        for (field, (name, kind)) in fields.iter().zip(kinds) {
+            let parts = match name {
+                "day" => days(field),
+                "weekday" => weekdays(field),
+                _ => kind.parse(field),
+            };
+            if parts.is_none() {
+                let CronField { min, max, .. } = kind;
+                return format!(
+                    "the {name} is {field}, but its values go from {min} to {max}, and its steps up to {max}"
+                );
+            }
+        }
+        format!("the month {} has no day {}", fields[3], fields[2])
+    }
+}
+
 impl FromStr for Cron {
     type Err = InvalidCron;
 
@@ -484,6 +521,19 @@ mod tests {
         }
         for unknown in ["utc", "america/chicago", "+01:00", "Z", "PST", "EST", "Mars/Base", ""] {
             assert!(time_zone(unknown).is_none(), "{unknown}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_field_or_the_limit() {
+        for (text, part) in [
+            ("*/60 * * * *", "the minute is */60"),
+            ("0 0 * * 8", "the weekday is 8"),
+            ("0 0 31 2 *", "the month 2 has no day 31"),
+            ("0 0", "2 fields"),
+            (&"1,".repeat(CRON_BYTES_MAX), "longer than"),
+        ] {
+            assert!(text.parse::<Cron>().is_err() && InvalidCron::reason_for(text).contains(part), "{text}");
         }
     }
 }

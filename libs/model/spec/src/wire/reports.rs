@@ -185,6 +185,22 @@ pub struct ReadinessReport {
     pub last_response: Option<(u16, String, String)>,
 }
 
+impl ReadinessReport {
+    /// The most ports of one task that are reported as closed.
+    pub const CLOSED_PORTS_MAX: usize = 8;
+    const CLOSED_PORT: &str = "gantry:port";
+
+    /// Returns the result that an agent reports until the task's port with this index has accepted a connection.
+    pub fn of_closed_port(index: usize) -> Self {
+        Self { name: format!("{}{index}", Self::CLOSED_PORT), ready: false, last_response: None }
+    }
+
+    /// Returns the index of the port, if this is the result of no check but of a closed port.
+    pub fn closed_port(&self) -> Option<usize> {
+        self.name.strip_prefix(Self::CLOSED_PORT)?.parse().ok()
+    }
+}
+
 /// Measured usage of the machine and of each task. Kept in the leader's memory only.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Usage {

@@ -56,7 +56,8 @@ pub(in crate::control) fn decide(view: &AppView<'_>, entry: &AppEntry, app: &App
             actions.reset_delay = Some(app.id.clone());
             return;
         }
-        actions.command = releases::late_failure(view, app, deployment);
+        actions.command = releases::late_failure(view, app, deployment)
+            .or_else(|| releases::closed_port(view, app, actions));
         if actions.command.is_some() {
             return;
         }

@@ -43,6 +43,32 @@ pub(in crate::control) fn end_watch(view: &AppView<'_>, actions: &mut AppActions
     }
 }
 
+/// Returns the command that stops a release whose new task has not opened the port of a route in time. Until then, it sets that time.
+pub(in crate::control) fn closed_port(
+    view: &AppView<'_>,
+    app: &App,
+    actions: &mut AppActions,
+) -> Option<Command> {
+    view.deployment?.release(view.id)?;
+    for task in view.unsettled.iter().filter(|task| task.is_current(app)) {
+        let Some(deadline) = view.state.port_deadline(task) else { continue };
+        let deadline = view.on_current_clock(deadline);
+        if deadline > view.now {
+            actions.set_due(deadline);
+            continue;
+        }
+
+        let message = task.awaited_port()?.to_owned();
+        return Some(Command::FailRelease {
+            app: app.id.clone(),
+            version: app.version,
+            agent: task.agent.clone(),
+            message,
+        });
+    }
+    None
+}
+
 fn is_superseded_canary(view: &AppView<'_>, task: &Task) -> bool {
     view.entry.is_some_and(|entry| view.state.is_superseded_canary(entry, task))
 }

@@ -39,6 +39,10 @@ pub(in crate::control) fn replace_tasks(
         actions.reset_delay = Some(app.id.clone());
         return;
     }
+    actions.command = releases::closed_port(view, app, actions);
+    if actions.command.is_some() {
+        return;
+    }
     if deployment.has_canaries(view.id) {
         return releases::run_canaries(view, app, actions);
     }

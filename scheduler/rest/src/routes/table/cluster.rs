@@ -117,6 +117,14 @@ pub(super) static ROUTES: &[Route] = &[
                 Field("by", Text, "The SSH address of the machine that replaces it, for `status`."),
             ]),
     ]),
+    Route::new(Agents, "/v1/machines/{machine}/reboot", OF_MACHINES, &[
+        change("POST", Barrier, Waiting, &[], "Takes the next step before or after the reboot of a machine. The body is `{}`, or the last `progress`.",
+            |call| Box::pin(crate::handlers::reboots::step(call.api, call.request, call.id, call.body)))
+            .takes::<serde_json::Map<String, serde_json::Value>>().returns::<api::RebootAnswer>().query(&[
+                Field("force", Flag, "Also stops tasks that their apps cannot spare."),
+                Field("giveUp", Flag, "Puts a machine that has not gone down back in service."),
+            ]),
+    ]),
     Route::new(Agents, "/v1/machines/{machine}/removal", ADMINISTRATORS, &[
         read(LeaderBarrier, Measured, "Refuses what the removal of a machine would, and lists the volumes that it would give up.",
             |call| Box::pin(machines::preview_removal(call.api, call.request, call.id))).returns::<api::MachineRemoval>().query(&[

@@ -36,9 +36,9 @@ use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
 use crate::access::{Right, RoutePermission, Subject};
 use crate::handlers::{
     agents, apply_set, apps, deployments, docs, events, exec, groups, images, ingress, jobs, logs, masters,
-    metrics, network, pods, queue, quotas, registry_logins, rejections, release_change, releases, rights,
-    secret_values, shared_volumes, status, task_files, tasks, trees, trust, variables, volume_copies,
-    volumes,
+    metrics, network, outcomes, pods, projects, queue, quotas, registry_logins, rejections, release_change,
+    releases, rights, secret_values, shared_volumes, status, task_files, tasks, trees, trust, variables,
+    volume_copies, volumes,
 };
 use crate::requests::cost::Cost::{
     Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Transfer, Waiting,

@@ -235,6 +235,18 @@ pub(super) static ROUTES: &[Route] = &[
         change("POST", Log, Measured, &[], "Continues a deployment that a failure has stopped.",
             |call| Box::pin(deployments::retry(call.api, call.id))).returns::<api::DeploymentResult>(),
     ]),
+    Route::new(Deployments, "/v1/outcome/{group}", OF_GROUP, &[
+        read(LeaderBarrier, LogStream, "Says whether a change of an app, a group or a project has succeeded, and can wait for that.",
+            |call| Box::pin(outcomes::get(call.api, call.request, call.id))).returns::<api::OutcomeInfo>().query(&[
+                Field("version", Text, "The version with which the change was answered; by default the latest one."),
+                Field("wait", Integer, "Seconds to wait for as long as the phase is `running`."),
+                Field("follow", Flag, "With `wait`: sends each change of the outcome, one to a line."),
+                Field("maxFailures", Integer, "Failures of one app after which the change has failed: 3 by default, 0 for no limit."),
+                Field("visitors", Integer, "Seconds for which the new tasks must also serve visitors without errors."),
+                Field("app[]", Text, "The apps to judge, instead of all at the path."),
+                Field("removed[]", Text, "The apps that the change removes."),
+            ]),
+    ]),
     Route::new(Deployments, "/v2/queue", VISIBLE, &[
         read(Barrier, Measured, "Lists apps whose tasks wait to be started, with the reasons.",
             |call| Box::pin(async move { queue::list(call.api, call.request) }))
@@ -295,6 +307,14 @@ pub(super) static ROUTES: &[Route] = &[
             |call| Box::pin(async move { groups::version(call.api, call.request, call.id, call.item) }))
             .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns::<api::GroupInfo>(),
     ]),
+    Route::new(Groups, "/v1/projects", VISIBLE, &[
+        read(Barrier, Measured, "Lists the Compose projects with their services.",
+            |call| Box::pin(async move { projects::list(call.api, call.request) })).query(&[STALE]).returns::<api::ProjectList>(),
+    ]),
+    Route::new(Groups, "/v1/projects/{group}", OF_GROUP, &[
+        read(Barrier, Measured, "Shows a Compose project: services, routes, volumes, schedules, names of variables, and releases.",
+            |call| Box::pin(async move { projects::get(call.api, call.request, call.id) })).query(&[STALE]).returns::<api::ProjectInfo>(),
+    ]),
     Route::new(Groups, "/v1/releases/{group}", OF_GROUP, &[
         read(Barrier, Measured, "Lists the releases of a group, and says when it expires.",
             |call| Box::pin(async move { releases::list(call.api, call.id) })).query(&[STALE]).returns::<api::ReleaseList>(),
@@ -314,6 +334,7 @@ pub(super) static ROUTES: &[Route] = &[
             .takes::<api::ReleaseDocument>().returns::<api::DeploymentResult>().query(&[
                 Field("name", Text, "As for `PUT /v1/apply`."),
                 Field("prune", Flag, "As for `PUT /v1/apply`."),
+                Field("notices", Text, "Marks of the notes that the client has for its user. The list of releases returns them."),
                 FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, RELEASE, USER, COMMIT, DIRTY, EXPIRES,
             ]),
     ]),

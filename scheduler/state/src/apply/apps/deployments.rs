@@ -171,9 +171,13 @@ impl ApplyContext<'_> {
         if self.state.feature_level().since_0_3() {
             prepared.deployment.reverts = Some(Arc::new(reverted));
         }
-        self.revert_parts(&found.clone());
+        let found = found.clone();
+        let returns = self.releases_before(&found);
+        self.revert_parts(&found);
         self.cancel(id, Some(by), None);
-        Ok(self.accept(prepared))
+        let outcome = self.accept(prepared);
+        self.record_revert(&found, returns);
+        Ok(outcome)
     }
 }
 

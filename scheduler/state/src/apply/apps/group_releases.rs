@@ -15,8 +15,8 @@ use super::groups::resolve;
 use crate::apply::ApplyContext;
 use crate::limits::{ALL_RELEASES_BYTES_MAX, RELEASE_BYTES_MAX, RELEASES_MAX};
 use crate::model::{
-    Deploy, GroupDeploy, GroupRefusal, GroupRelease, GroupRequest, ImageTag, Outcome, PushedImage,
-    RefusalReason, ReleaseNote, ReleaseParts, State, definitions_of, groups_around,
+    Deploy, Deployment, GroupDeploy, GroupRefusal, GroupRelease, GroupRequest, ImageTag, Outcome,
+    PushedImage, RefusalReason, ReleaseNote, ReleaseParts, State, definitions_of, groups_around,
 };
 
 impl ApplyContext<'_> {
@@ -61,6 +61,72 @@ impl ApplyContext<'_> {
         }
         self.state.trim_releases(ALL_RELEASES_BYTES_MAX);
         Ok(outcome)
+    }
+
+    /// Returns the groups whose releases have the apps of a deployment. Where it is the last one, each comes with the release to
+    /// which a revert leads.
+    pub(in crate::apply) fn releases_before(
+        &self,
+        reverted: &Deployment,
+    ) -> BTreeMap<GroupId, Option<Arc<GroupRelease>>> {
+        let groups = reverted.originals.iter().flat_map(|(app, _)| recording_groups(app.as_str()));
+        let mut returns = BTreeMap::new();
+        for group in groups.cold_collect::<BTreeSet<_>>() {
+            let before = match self.state.releases_of_group(&group).split_last() {
+                Some((last, earlier)) if last.version == reverted.version => earlier
+                    .iter()
+                    .rfind(|release| !self.state.is_failed_release(release, self.state.now))
+                    .cloned(),
+                _ => None,
+            };
+            returns.insert(group, before);
+        }
+        returns
+    }
+
+    /// Makes the revert of a deployment a release, like every other way to roll back. `status` and the alerts know from there of those
+    /// that the masters have decided on.
+    pub(in crate::apply) fn record_revert(
+        &mut self,
+        reverted: &Deployment,
+        returns: BTreeMap<GroupId, Option<Arc<GroupRelease>>>,
+    ) {
+        if !self.state.feature_level().since_0_7() || mutants::is_enabled(Mutant::HideRevert) {
+            return;
+        }
+        let failure = reverted.failure.as_ref().and_then(|failure| Some((failure.task.app()?, failure)));
+
+        for (group, before) in returns {
+            if !self.state.has_group(group.as_str()) {
+                continue;
+            }
+            let number = before.as_ref().map(|release| release.number);
+            let (by, mut note) = match (&self.requester, failure, number) {
+                (None, Some((app, failure)), _) => (
+                    GroupRelease::AUTO_REVERT.into(),
+                    self.state.note_of_rollback(number, app, failure.reason()),
+                ),
+                (Some(requester), _, Some(number)) => {
+                    let message = format!("Roll back to release {number}");
+                    (requester.name.clone(), ReleaseNote { message, ..ReleaseNote::default() })
+                }
+                // The change was no release, or has none before it.
+                _ => continue,
+            };
+            if let Some(before) = &before {
+                note.commit.clone_from(&before.note.commit);
+                note.is_dirty = before.note.is_dirty;
+            }
+
+            let returns_to = number.map(|number| (group.clone(), number));
+            self.state.record_release(
+                group,
+                &by,
+                &note,
+                &ReleaseParts { returns_to, ..ReleaseParts::default() },
+            );
+        }
+        self.state.trim_releases(ALL_RELEASES_BYTES_MAX);
     }
 }
 
@@ -147,11 +213,16 @@ impl State {
             .collect();
         let earlier = self.releases_of_group(&group);
         // A timer that deploys the same again and again must not push out the history.
-        if earlier.last().is_some_and(|last| {
-            apps.is_some()
-                && (&last.by, &last.note, &last.apps) == (by, note, &apps)
-                && (&last.jobs, &last.images) == (&jobs, &images)
-        }) {
+        if let Some((last, others)) = earlier.split_last()
+            && apps.is_some()
+            && (&last.by, &last.apps, &last.jobs, &last.images) == (by, &apps, &jobs, &images)
+            && last.note == (ReleaseNote { notices: last.note.notices.clone(), ..note.clone() })
+        {
+            if last.note != *note {
+                let last = Arc::new(GroupRelease { note: note.clone(), ..GroupRelease::clone(last) });
+                let releases = others.iter().cloned().chain([last]).collect();
+                self.group_releases.insert(group, releases);
+            }
             return;
         }
         let release = GroupRelease {
@@ -159,7 +230,10 @@ impl State {
             version,
             by: by.clone(),
             note: note.clone(),
-            bytes: 3 * RELEASE_TEXT_BYTES_MAX + if apps.is_some() { bytes } else { 0 },
+            bytes: 3 * RELEASE_TEXT_BYTES_MAX
+                + note.notices.len()
+                + note.cause.len()
+                + if apps.is_some() { bytes } else { 0 },
             jobs: if apps.is_some() { jobs } else { Vec::new() },
             apps,
             images,

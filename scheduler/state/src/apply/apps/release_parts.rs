@@ -10,7 +10,6 @@ use mutants::Mutant;
 use spec::job::Job;
 use spec::task::image::pushed_name;
 
-use super::group_releases::recording_groups;
 use crate::apply::ApplyContext;
 use crate::model::apps::release_parts::secret_names;
 use crate::model::{
@@ -174,14 +173,8 @@ impl ApplyContext<'_> {
         for (name, _) in self.state.access.secrets.clone().iter().filter(|(_, secret)| is_its(secret)) {
             self.restore_secret(name, just_before);
         }
-        let groups = reverted.originals.iter().flat_map(|(app, _)| recording_groups(app.as_str()));
-        for group in groups.cold_collect::<BTreeSet<_>>() {
-            let Some((last, earlier)) = self.state.releases_of_group(&group).split_last() else { continue };
-            let before =
-                earlier.iter().rfind(|release| !self.state.is_failed_release(release, self.state.now));
-            if let Some(before) =
-                before.filter(|it| last.version == reverted.version && it.apps.is_some()).cloned()
-            {
+        for (group, before) in self.releases_before(reverted) {
+            if let Some(before) = before.filter(|release| release.apps.is_some()) {
                 self.restore_images(&group, &before);
                 // A policy may forbid a job by now.
                 let _kept = self.restore_jobs(&group, &before);

@@ -42,6 +42,7 @@ impl ApplyContext<'_> {
     fn apply_report(&mut self, agent: &AgentId, presence: Presence, report: &TaskReport) {
         let (now, level) = (self.state.now, self.state.feature_level());
         let image = report.image.as_deref().filter(|image| level.since_0_4() && image.hashes.is_valid());
+        let closed_ports = self.state.closed_ports(report);
         let stable_passes = image.is_some() && self.state.stable_passes_image_check(&report.task);
         // Nearly all reports change their task, and searching it twice among a million takes long.
         let task = self.state.tasks.get_mut(&report.task);
@@ -68,7 +69,7 @@ impl ApplyContext<'_> {
             self.end_task(&report.task, ending);
         } else if presence == Presence::NotLost {
             let before = task.clone();
-            update_reported_task(Arc::make_mut(task), report, now, level, stable_passes);
+            update_reported_task(Arc::make_mut(task), report, now, level, stable_passes, closed_ports);
             let after = task.clone();
             self.state.count_change(&before, &after);
             let after = self.follow_primary_check(&after, report).unwrap_or(after);
@@ -161,8 +162,10 @@ fn update_reported_task(
     now: Timestamp,
     level: FeatureLevel,
     stable_passes: bool,
+    closed_ports: Vec<ReadinessReport>,
 ) {
     let was_serving = task.is_serving();
+    let awaited_port = task.awaited_port().is_some();
     task.follow_restarts(report, now);
     let was_serving = was_serving && task.condition == Condition::Running;
     let keeps_results = level.since_0_3();
@@ -184,7 +187,10 @@ fn update_reported_task(
         let health = image.health.as_ref().filter(|health| task.app.heeds_image_check() || is_pause(health));
         update_image_check(task, health, stable_passes, level);
     }
-    let has_results = keeps_results && !(task.health.is_empty() && task.readiness.is_empty());
+    let has_results = awaited_port || keeps_results && !(task.health.is_empty() && task.readiness.is_empty());
+    if !closed_ports.is_empty() {
+        task.readiness = task.readiness.iter().cloned().chain(closed_ports).collect();
+    }
     if !was_serving && task.is_serving() {
         // A watched task is watched anew.
         task.watched_since = task.watched_since.and(Some(now));

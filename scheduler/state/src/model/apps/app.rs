@@ -104,6 +104,14 @@ impl AppEntry {
         }
     }
 
+    /// Returns the definition that the app had when the change with this version was accepted, if it is still kept.
+    pub fn definition_in_force(&self, version: Timestamp) -> Option<&Arc<App>> {
+        if self.app.version <= version {
+            return Some(&self.app);
+        }
+        self.versions.get(self.versions.timestamps().rfind(|kept| *kept <= version)?)
+    }
+
     /// Whether the app has any task, active or not.
     pub(crate) fn has_tasks(&self) -> bool {
         self.task_summary.settled > 0 || !self.unsettled.is_empty()

@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, reason = "the fields of records say what they are")]
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::ids::{AppId, DeploymentId, GroupId};
@@ -12,12 +13,16 @@ use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::{App, StoredApp};
 use spec::job::Job;
+use spec::limits::RELEASE_TEXT_BYTES_MAX;
 
 use super::definition_changes::{ChangeKind, compare};
 use crate::model::{
     AppEntry, Deploy, GroupDeploy, GroupRequest, ImageTag, Lifetime, PushedImage, PutApp, ReleaseParts,
     State, VersionVerdict,
 };
+
+/// For so long after an automatic rollback, somebody who asks for one probably means the release that it has taken back.
+const AFTER_AUTO_REVERT_MILLIS: u64 = 3_600_000;
 
 /// What a client says about a release. Unknown texts are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +33,11 @@ pub struct ReleaseNote {
     /// Whether the working tree differed from the commit.
     pub is_dirty: bool,
     pub message: String,
+    /// Marks of the notes that the client had for its user, so that the next one can leave them out. Since level 19.
+    pub notices: String,
+    /// Of an automatic rollback: the app that is to blame, and why. Since level 19.
+    pub failed_app: Option<AppId>,
+    pub cause: String,
 }
 
 base::tagged_fields!(ReleaseNote {
@@ -35,6 +45,9 @@ base::tagged_fields!(ReleaseNote {
     2 commit = String::new();
     3 is_dirty = false;
     4 message = String::new();
+    5 notices = String::new();
+    6 failed_app = None;
+    7 cause = String::new();
 });
 
 /// Makes a change a release.
@@ -90,6 +103,19 @@ impl GroupRelease {
         *self.by == *Self::AUTO_REVERT
     }
 
+    /// Returns why the masters have made it. Those of 0.6 have only left a message.
+    pub fn cause(&self) -> &str {
+        if self.note.cause.is_empty() { &self.note.message } else { &self.note.cause }
+    }
+
+    /// Returns the cause, with its app unless it names that itself.
+    pub fn explanation(&self) -> String {
+        match &self.note.failed_app {
+            Some(app) => explanation(app, self.cause()),
+            None => self.cause().to_owned(),
+        }
+    }
+
     pub fn definitions(&self) -> impl Iterator<Item = &Arc<App>> {
         self.apps.iter().flatten().map(|app| &app.0)
     }
@@ -99,10 +125,68 @@ impl GroupRelease {
     }
 }
 
+fn explanation(app: &AppId, cause: &str) -> String {
+    if cause.contains(app.as_str()) { cause.to_owned() } else { format!("{app} has failed: {cause}") }
+}
+
+fn one_line(text: &str) -> String {
+    let line = text.replace(char::is_control, " ");
+    line[..line.floor_char_boundary(RELEASE_TEXT_BYTES_MAX)].to_owned()
+}
+
 impl State {
+    /// Returns the note of a rollback by the masters, to the release with this number if there is one.
+    pub fn note_of_rollback(&self, to: Option<u64>, app: &AppId, cause: &str) -> ReleaseNote {
+        let to = to.map(|number| format!(" to release {number}")).unwrap_or_default();
+        let message = one_line(&format!("Roll back{to}: {}", explanation(app, cause)));
+        let mut note = ReleaseNote { message, ..ReleaseNote::default() };
+
+        if self.feature_level().since_0_7() {
+            note.failed_app = Some(app.clone());
+            note.cause = one_line(cause);
+        }
+        note
+    }
+
     /// Returns the releases of a group, the oldest first.
     pub fn releases_of_group(&self, group: &GroupId) -> &[Arc<GroupRelease>] {
         self.group_releases.get(group).map_or(&[], |releases| releases)
+    }
+
+    /// Whether the masters have rolled a group back so lately that a person has to name the release to go back further.
+    pub fn was_just_rolled_back(&self, group: &GroupId, now: Timestamp) -> bool {
+        let last = self.releases_of_group(group).last();
+        last.is_some_and(|last| {
+            last.is_automatic() && now.millis_since(last.version) < AFTER_AUTO_REVERT_MILLIS
+        })
+    }
+
+    /// Returns the automatic rollbacks that no release and no other change has followed.
+    pub fn standing_rollbacks(&self) -> Vec<(&GroupId, &GroupRelease)> {
+        self.automatic_rollbacks(|group, release| {
+            self.releases_of_group(group).last().is_some_and(|last| last.number == release.number)
+                && self.released_apps(group).any(|entry| entry.app.version == release.version)
+        })
+    }
+
+    /// Returns the `wanted` automatic rollbacks. Every group around the apps has recorded one, and each comes once, with the innermost
+    /// group that has all of its apps.
+    pub fn automatic_rollbacks(
+        &self,
+        wanted: impl Fn(&GroupId, &GroupRelease) -> bool,
+    ) -> Vec<(&GroupId, &GroupRelease)> {
+        let mut found = BTreeMap::<Timestamp, (usize, &GroupId, &GroupRelease)>::new();
+        for (group, releases) in &self.group_releases {
+            for release in releases.iter().filter(|release| release.is_automatic() && wanted(group, release))
+            {
+                let restored = release.definitions().filter(|app| app.version == release.version).count();
+                // A group comes before those in it.
+                if found.get(&release.version).is_none_or(|(most, ..)| restored >= *most) {
+                    found.insert(release.version, (restored, group, release));
+                }
+            }
+        }
+        found.into_values().map(|(_, group, release)| (group, release)).collect()
     }
 
     /// Returns the apps that a release of this group would have now. One-off commands are part of none.

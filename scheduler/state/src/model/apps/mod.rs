@@ -13,6 +13,7 @@ pub(crate) mod group_releases;
 pub(super) mod members;
 pub(crate) mod per_agent;
 pub(crate) mod primary;
+pub(crate) mod project;
 pub(crate) mod release;
 pub(crate) mod release_parts;
 pub(super) mod scheduled_runs;

@@ -446,12 +446,13 @@ impl Task {
             && !self.is_healthy()
     }
 
-    /// Whether all readiness checks have passed.
+    /// Whether all readiness checks have passed, and no route waits for one of its ports.
     pub fn passes_readiness_checks(&self) -> bool {
         self.app
             .readiness_checks
             .iter()
             .all(|check| self.readiness.iter().any(|result| result.name == check.name && result.ready))
+            && self.awaited_port().is_none()
     }
 
     /// Whether the task runs as wanted, healthy and ready.

@@ -153,7 +153,7 @@ impl State {
     }
 
     /// Returns the routes of an app that are meant for the load balancer.
-    pub(crate) fn public_routes<'a>(&'a self, app: &AppId) -> impl Iterator<Item = &'a AppRoute> + use<'a> {
+    pub fn public_routes<'a>(&'a self, app: &AppId) -> impl Iterator<Item = &'a AppRoute> + use<'a> {
         let routes = self.routing.routes_of(app).iter();
         let is_left = routes.clone().any(|route| route.origin == RouteOrigin::Traefik)
             && self.app(app).is_some_and(|entry| self.leaves_labels_to_traefik(&entry.app));

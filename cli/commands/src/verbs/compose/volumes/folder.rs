@@ -177,8 +177,9 @@ impl FolderUpdate {
             let more = if conflicts.len() > CONFLICTS_SHOWN_MAX { " and more" } else { "" };
             return Some(format!(
                 "both this folder and the cluster have changed {}{more}. Choose with --keep-local PATH or --keep-cluster PATH, for a \
-                 file or a folder; for an outdated copy of a database, `--keep-cluster {shown}`",
-                Vec::from_iter(files).join(", ")
+                 file or a folder; for an outdated copy of a database, `--keep-cluster {}`",
+                Vec::from_iter(files).join(", "),
+                crate::host::shell::quote(&shown.to_string())
             ));
         }
         let sends_data = self.is_first_copy()

@@ -1,0 +1,155 @@
+//! Reads the outcome of a change from the masters. If one fails meanwhile, another one is asked, and gives the same answer.
+
+use std::time::Duration;
+
+use api::{OutcomeInfo, OutcomePhase};
+use client::{BodyStream, ClientError, MasterClient, StatusCode};
+use futures_util::StreamExt;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::{AcceptedChange, POLL_INTERVAL, ProgressView, older_masters};
+
+/// Size of the ids that one request names. Masters take 64 KiB of address and headers.
+const IDS_BYTES_MAX: usize = 32 * 1024;
+/// Time for which one request waits.
+const WAIT_SECONDS: u64 = 3600;
+/// Masters send a line at least every five seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// A view also counts time, so it is shown again after this pause.
+const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for the masters to explain a change that is not over.
+const EXPLANATION_TIME: Duration = Duration::from_secs(5);
+
+/// Returns the address of the outcome. A change of very many apps has several, each for some of them.
+fn paths(change: &AcceptedChange, failures_max: u32) -> Vec<String> {
+    let AcceptedChange { version, project, visitors, .. } = change;
+    let base = format!(
+        "/v1/outcome{}?version={version}&maxFailures={failures_max}&visitors={}",
+        project.as_deref().unwrap_or_default(),
+        visitors.as_secs()
+    );
+
+    let mut paths: Vec<String> = Vec::new();
+    for app in &change.apps {
+        let parameter = format!("&{}={app}", if change.removes(app) { "removed" } else { "app" });
+        match paths.last_mut().filter(|path| path.len() < IDS_BYTES_MAX) {
+            Some(path) => path.push_str(&parameter),
+            None => paths.push(format!("{base}{parameter}")),
+        }
+    }
+    paths
+}
+
+/// The outcome of a change without apps.
+fn nothing_to_do() -> OutcomeInfo {
+    let message = "the apps already have this definition, nothing to do".to_owned();
+    OutcomeInfo { phase: "succeeded".into(), result: "unchanged".into(), message, ..OutcomeInfo::default() }
+}
+
+/// Reads the outcome as it is now.
+pub async fn look(
+    master: &MasterClient,
+    change: &AcceptedChange,
+    failures_max: u32,
+    outcome: &mut OutcomeInfo,
+) -> anyhow::Result<()> {
+    *outcome = match &paths(change, failures_max)[..] {
+        [] => nothing_to_do(),
+        [path] => match master.get_optional(path).await? {
+            Some(found) => found,
+            None => older_masters::look(master, change, failures_max).await?,
+        },
+        _ => return Ok(()),
+    };
+    Ok(())
+}
+
+/// Keeps `outcome` up to date until it is final, or the time is over.
+pub async fn until_final(
+    master: &MasterClient,
+    change: &AcceptedChange,
+    failures_max: u32,
+    patience: Duration,
+    view: &mut impl ProgressView,
+    outcome: &mut OutcomeInfo,
+) -> anyhow::Result<()> {
+    let deadline = Instant::now() + patience;
+    let mut best = nothing_to_do();
+
+    for path in paths(change, failures_max) {
+        match timeout_at(deadline, follow(master, &path, view, outcome)).await {
+            Ok(Err(error)) if error.has_status(StatusCode::NOT_FOUND) => {
+                let polled =
+                    timeout_at(deadline, older_masters::poll(master, change, failures_max, view, outcome));
+                return polled.await.unwrap_or(Ok(()));
+            }
+            Ok(followed) => followed?,
+            Err(_) => {
+                if let Ok(Ok(explained)) = timeout(EXPLANATION_TIME, master.get(&path)).await {
+                    *outcome = explained;
+                }
+            }
+        }
+
+        if outcome.phase() != OutcomePhase::Succeeded {
+            return Ok(());
+        }
+        if best.result == "unchanged" {
+            best = outcome.clone();
+        }
+    }
+    *outcome = best;
+    Ok(())
+}
+
+async fn follow(
+    master: &MasterClient,
+    path: &str,
+    view: &mut impl ProgressView,
+    outcome: &mut OutcomeInfo,
+) -> Result<(), ClientError> {
+    loop {
+        let body = master.stream(&format!("{path}&wait={WAIT_SECONDS}&follow=true"), "*/*").await?;
+        if read(master, body, view, outcome).await? {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reads one answer. Returns whether it had the final outcome.
+async fn read(
+    master: &MasterClient,
+    mut body: BodyStream,
+    view: &mut impl ProgressView,
+    outcome: &mut OutcomeInfo,
+) -> Result<bool, ClientError> {
+    let mut unread = Vec::new();
+    let mut heard_at = Instant::now();
+    loop {
+        match timeout(REDRAW_INTERVAL, body.next()).await {
+            Ok(Some(Ok(chunk))) => {
+                unread.extend_from_slice(&chunk);
+                heard_at = Instant::now();
+            }
+            Ok(_) => return Ok(false),
+            Err(_) if heard_at.elapsed() > SILENCE_MAX => {
+                master.fail_over();
+                return Ok(false);
+            }
+            Err(_) => view.show(outcome, master.now()),
+        }
+
+        while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
+            let line = Vec::from_iter(unread.drain(..=end));
+            if line.trim_ascii().is_empty() {
+                continue;
+            }
+            *outcome = client::from_json(&line)?;
+            view.show(outcome, master.now());
+            if outcome.phase() != OutcomePhase::Running {
+                return Ok(true);
+            }
+        }
+    }
+}
