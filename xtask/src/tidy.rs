@@ -269,7 +269,7 @@ fn no_folder_of_verbs_imports_another() {
         sources.iter().filter_map(|(file, text)| Some((file.strip_prefix("cli/commands/src/verbs/")?, text)));
     none(
         &Vec::from_iter(verbs.flat_map(|(file, text)| imports(file, text))),
-        "what folders of verbs share is in cli/commands/src/shared",
+        "what folders of verbs share belongs beside `verbs`, as `lookups` does",
     );
 }
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::scripted_master::{ScriptedMaster, ok, response, unfinished_response};
+use crate::scripted_master::{ScriptedMaster, ok, response};
 use crate::test_cluster::{CliCluster, CommandResult};
 
 /// Deploys an app with these fields, without waiting for it.
@@ -91,49 +91,63 @@ fn the_cause_of_a_fault_is_named_within_two_commands() {
 /// A change of a whole group may have thousands of apps that wait.
 #[test]
 fn of_a_large_change_that_fails_the_app_that_has_failed_comes_first() {
-    let ids: Vec<String> = (10..30).map(|number| format!("/a{number}")).collect();
-    let apps: Vec<Value> = ids
-        .iter()
-        .map(|id| json!({"id": id, "cmd": "true", "version": "2020-01-01T00:00:00.000Z"}))
-        .collect();
-    let wait = json!({"app": "/a29", "cause": "failure", "reason": "exit 3", "needsPerson": true});
-    let (change, listed) =
-        (json!({"deploymentId": "d", "version": "2020-01-01T00:00:00.000Z"}), json!({"apps": apps}));
-    let stopped = json!([{"id": "d", "affectedApps": ids, "waits": [wait]}]);
-    let waiting = json!({"waits": [{"reason": "no room"}]});
-    let fake = ScriptedMaster::new(move |_, line, _| {
-        let answer = match line {
-            "GET /v2/deployments" => &stopped,
-            // The other apps of the cluster are not asked for.
-            line if line.starts_with("GET /v2/apps?ids=/a10,/a11,") => &listed,
-            line if line.starts_with("GET /v1/status/") => &waiting,
-            _ => &change,
-        };
-        ok(answer)
-    });
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("apps.json");
-    std::fs::write(&file, json!(apps).to_string()).unwrap();
-    let run = CommandResult::without_cluster(&["deploy", file.to_str().unwrap(), "--master", &fake.base]);
-    let run = run.expect_exit(1, &[], &["the release of /a29 is stopped", "`clusterctl status` lists"]);
-    let reasons: Vec<&str> = run.err.lines().filter(|line| line.ends_with(" waiting: no room")).collect();
-    assert_eq!((reasons.len(), reasons[0]), (10, "  /a29 waiting: no room"), "{run}");
+    let cluster = CliCluster::new();
+    let app = |number: u32| {
+        let cpus = if number == 29 { 0.01 } else { 10_000.0 };
+        json!({"id": format!("/a{number}"), "cmd": "exit 3", "cpus": cpus, "mem": 16})
+    };
+    let apps = Value::Array((10..30).map(app).collect());
+
+    // Tasks that fit nowhere would end the wait first.
+    let run = cluster.run(&["deploy", "-", "--max-failures", "0", "--timeout", "8"], &apps.to_string());
+    let run = run.expect_exit(1, &[], &["not complete after 8 s"]);
+    let explained = run.err.lines().filter_map(|line| line.strip_prefix("  /a")?.split_once(" waiting: "));
+    let mut explained = Vec::from_iter(explained.map(|(number, _)| number));
+    explained.dedup();
+    assert_eq!((explained.len(), explained[0]), (10, "29"), "{run}");
+}
+
+/// Returns masters of 0.6, which accept every change as deployment `d`, and list these deployments and this app.
+fn older_master(deployments: Value, app: Value) -> ScriptedMaster {
+    ScriptedMaster::new(move |_, line, _| match line {
+        "GET /v2/deployments" => ok(&deployments),
+        line if line.starts_with("GET /v1/outcome") => response("404 Not Found", "", "{}"),
+        line if line.starts_with("GET /v2/apps?ids=/a") => ok(json!({"apps": [app]})),
+        _ => ok(r#"{"deploymentId": "d", "version": "2020-01-01T00:00:00.000Z"}"#),
+    })
+}
+
+#[test]
+fn with_older_masters_a_change_ends_with_the_exit_code_that_it_had() {
+    let scale = |deployments: Value, year: u32| {
+        let version = format!("{year}-01-01T00:00:00.000Z");
+        let master = older_master(
+            deployments,
+            json!({"id": "/a", "version": version, "instances": 1, "proven": true}),
+        );
+        CommandResult::without_cluster(&["scale", "/a", "1", "--master", &master.base])
+    };
+    scale(json!([]), 2020).expect_exit(0, &["deployment d is complete"], &[]);
+    scale(json!([]), 2021).expect_exit(1, &[], &["a newer change has replaced deployment d"]);
+
+    let wait = json!({"app": "/a", "cause": "failure", "reason": "exit 3", "needsPerson": true});
+    let stopped = json!([{"id": "d", "affectedApps": ["/a"], "waits": [wait]}]);
+    scale(stopped, 2020).expect_exit(1, &[], &["/a: exit 3"]);
 }
 
 /// The app waits for what the newer change needs.
 #[test]
 fn a_deployment_that_a_newer_change_has_replaced_is_not_explained_by_what_the_app_waits_for() {
-    let ended = "data: {\"eventType\":\"deployment_failed\",\"id\":\"d\"}\r\n\r\n";
-    let master = ScriptedMaster::new(move |_, line, _| match line {
-        "GET /v2/deployments" => ok("[]"),
-        "GET /v2/apps/a" => ok(r#"{"app": {"version": "2021-01-01T00:00:00.000Z", "instances": 1}}"#),
-        "GET /v1/status/a" => ok(r#"{"waits": [{"reason": "no room"}]}"#),
-        line if line.starts_with("GET /v2/events") => unfinished_response("text/event-stream", ended),
-        _ => ok(r#"{"deploymentId": "d", "version": "2020-01-01T00:00:00.000Z"}"#),
+    let cluster = CliCluster::new();
+    let app = |cpus: u32| json!({"id": "/a", "cmd": "sleep 1000", "cpus": cpus}).to_string();
+    let run = std::thread::scope(|scope| {
+        let first = scope.spawn(|| cluster.run(&["deploy", "-", "--max-failures", "0"], &app(10_000)));
+        cluster.run_until(&["deployments"], &["/a"]);
+        cluster.run(&["deploy", "-", "--force", "--detach"], &app(20_000)).expect_exit(0, &[], &[]);
+        first.join().unwrap()
     });
-    let run = CommandResult::without_cluster(&["scale", "/a", "1", "--master", &master.base]);
-    let run = run.expect_exit(1, &[], &["a newer change has replaced deployment d"]);
-    assert!(!run.err.contains("no room"), "{run}");
+    let run = run.expect_exit(1, &[], &["a newer change has replaced"]);
+    assert!(!run.err.split("a newer change").last().unwrap().contains("waiting"), "{run}");
 }
 
 /// Returns the answer of a master to a change of an app that deployment `d` locks. Masters of earlier versions say only the id.

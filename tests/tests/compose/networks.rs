@@ -222,9 +222,10 @@ fn a_port_that_0_4_has_published_stays_behind_the_firewall_until_down() -> anyho
             format!("{SERVER}services: {{db: {{<<: *server, ports: ['5432:80']}}}}"),
         )?;
         let client = Client(&|args| Ok(cluster.clusterctl(args)), scratch);
-        for (verb, is_direct) in [("ps", false), ("ps", false), ("down", true), ("ps", true)] {
+        let steps = [("ps", false), ("ps", false), ("down", true), ("ps", true)];
+        for (step, (verb, is_direct)) in steps.into_iter().enumerate() {
             client.run(&format!("compose -p shop {verb}"))?;
-            assert_eq!(client.run("compose -p shop up -d")?.contains("behind the proxy"), !is_direct);
+            assert_eq!(client.run("compose -p shop up -d")?.contains("behind the proxy"), step == 0);
             assert_eq!(
                 cluster.app("/shop/db")?["networks"][0]["labels"]["GANTRY_DIRECT_PORTS"] == "true",
                 is_direct

@@ -117,7 +117,10 @@ impl Site {
         let Case { project, variables, failure, last_line } = *case;
         let up = format!("compose -p {project} up");
         succeeding(&mut self.run(&up, &[])?)?;
-        wait_until("the site", || Ok(ensure!(visit(project)? == 200, "it does not serve")))?;
+        wait_until("the site", || {
+            ensure!(visit(project)? == 200, "it does not serve");
+            Ok(())
+        })?;
 
         let is_over = AtomicBool::new(false);
         let visitor = || {
@@ -189,7 +192,8 @@ impl Site {
         wait_until("the alert", || {
             let alerts = self.alerts.at("/");
             let names_both = |body: &str| body.contains(&app) && body.contains(cause);
-            Ok(ensure!(alerts.iter().any(|alert| names_both(&alert.body)), "{alerts:?}"))
+            ensure!(alerts.iter().any(|alert| names_both(&alert.body)), "{alerts:?}");
+            Ok(())
         })
     }
 

@@ -1,5 +1,8 @@
-//! What the program prints: lines on a terminal, and tables.
+//! What the program prints: lines on a terminal, tables and questions.
 
+pub(crate) mod cells;
+pub(crate) mod listing;
+pub(crate) mod question;
 pub mod standing;
 pub mod table;
 pub mod terminal;

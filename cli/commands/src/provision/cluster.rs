@@ -11,8 +11,8 @@ use crate::args::ClientArgs;
 use crate::connection::master_client;
 use crate::contexts::{self, Context};
 use crate::host::ssh::SshAddress;
+use crate::lookups::recovery;
 use crate::output::terminal;
-use crate::shared::recovery;
 
 pub struct Cluster {
     runtime: Runtime,

@@ -19,9 +19,9 @@ use crate::args::machine::{MachineMasterArgs, RemoveMachineArgs, SshInstallArgs}
 use crate::args::{ClientArgs, RPC_PORT};
 use crate::connection::{has_status, refusal};
 use crate::host::ssh::SshAddress;
+use crate::lookups::cluster::start_empty_query;
+use crate::lookups::ids::url_segment;
 use crate::output::terminal;
-use crate::shared::cluster::start_empty_query;
-use crate::shared::ids::url_segment;
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// Failed requests in a row that are repeated. The master that answers may be the one that leaves.

@@ -34,9 +34,9 @@ use crate::args::{
 };
 use crate::connection;
 use crate::host::ended_by_signal::StopSignals;
+use crate::inside_tasks::{copy, exec, logs};
+use crate::output::listing::{read_known, show};
 use crate::output::terminal;
-use crate::shared::listing::{read_known, show};
-use crate::shared::{copy, exec, logs};
 
 /// Maximum time to wait for threads when a verb has ended: the search for the address of a name can take much longer.
 const THREADS_END_MAX: Duration = Duration::from_secs(2);

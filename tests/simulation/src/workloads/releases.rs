@@ -9,7 +9,7 @@ use base::ids::GroupId;
 use serde_json::json;
 use state::testing::cluster::app;
 use state::{
-    AccessCommand, Command, Deploy, GroupCommand, GroupDeploy, GroupExpiry, GroupRequest, Lifetime, Outcome,
+    AccessCommand, Command, Deploy, GroupDeploy, GroupExpiry, GroupRequest, Lifetime, Outcome,
     ReleaseRequest, SecretRecord, State,
 };
 

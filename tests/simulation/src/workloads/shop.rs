@@ -10,8 +10,8 @@ use spec::task::volumes::VolumeKey;
 use spec::validation::features::Features;
 use spec::wire::MachineConditions;
 use state::{
-    BackupCommand, Command, Deploy, FailoverGround, GroupCommand, GroupDeploy, GroupRequest, KillReason,
-    MirrorStep, Outcome, Presence, ReleaseRequest, SchedulingChange, VolumeClaim, VolumeCommand, VolumeStep,
+    BackupCommand, Command, Deploy, FailoverGround, GroupDeploy, GroupRequest, KillReason, MirrorStep,
+    Outcome, Presence, ReleaseRequest, SchedulingChange, VolumeClaim, VolumeCommand, VolumeStep,
     VolumeTransferKind,
 };
 

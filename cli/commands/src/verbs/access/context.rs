@@ -9,9 +9,9 @@ use crate::args::remote::ContextVerb;
 use crate::args::{ClientArgs, CreateTokenArgs, Output};
 use crate::connection::{master_client, saved_tokens};
 use crate::contexts::{self, Context, Endpoint, LOCAL, Saved};
+use crate::output::listing::parse;
 use crate::output::table::{print_done, print_json, table};
 use crate::output::terminal;
-use crate::shared::listing::parse;
 
 /// Runs a verb below `context`.
 pub async fn run(args: &ClientArgs, verb: ContextVerb) -> anyhow::Result<()> {

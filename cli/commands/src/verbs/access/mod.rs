@@ -14,11 +14,11 @@ use client::{MasterClient, Method};
 use serde_json::{Map, Value, json};
 
 use crate::args::{AuditArgs, Output, PolicyArgs, PolicyVerb, RED, SecretVerb, YELLOW};
+use crate::lookups::cluster::policy_path;
+use crate::lookups::ids::url_segment;
+use crate::output::listing::{parse, take_field};
 use crate::output::table::{age, paint, print_done, print_json, table, text};
 use crate::output::terminal;
-use crate::shared::cluster::policy_path;
-use crate::shared::ids::url_segment;
-use crate::shared::listing::{parse, take_field};
 
 /// The fields of a policy and the options that set them.
 const SETTINGS: [(&str, &str); 20] = [
@@ -258,7 +258,7 @@ mod tests {
 
     use super::*;
     use crate::args::{Cli, Verb};
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     fn change(options: &str) -> Value {
         let line = format!("clusterctl policies set /shop {options}");

@@ -7,11 +7,11 @@ use identity::{AccessToken, JoinToken};
 use serde_json::{Value, json as value};
 
 use crate::args::{CreateTokenArgs, Output, TokenRole, TokenVerb};
+use crate::lookups::cluster;
+use crate::lookups::ids::url_segment;
+use crate::output::listing::parse;
 use crate::output::table::{print_done, print_json, table, text};
 use crate::output::terminal;
-use crate::shared::cluster;
-use crate::shared::ids::url_segment;
-use crate::shared::listing::parse;
 
 /// Runs a verb below `token`.
 pub async fn run(master: &MasterClient, output: Output, verb: TokenVerb) -> anyhow::Result<()> {

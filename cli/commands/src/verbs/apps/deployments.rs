@@ -8,13 +8,13 @@ use base::time::Timestamp;
 use client::{MasterClient, Method, app_path};
 
 use crate::args::{DeploymentsArgs, Output, QueueArgs, YELLOW};
+use crate::lookups::deployments::{QUEUE_PATH, QueuedApp, created_apps, queue_items, running_deployments};
+use crate::lookups::ids::{find_deployment, short_deployment};
+use crate::lookups::jobs::waiting_runs;
+use crate::output::listing::{Listing, parse, show, take_field};
 use crate::output::standing::standing_line;
 use crate::output::table::{age, paint, print_json, table, time_until};
 use crate::output::terminal;
-use crate::shared::deployments::{QUEUE_PATH, QueuedApp, created_apps, queue_items, running_deployments};
-use crate::shared::ids::{find_deployment, short_deployment};
-use crate::shared::jobs::waiting_runs;
-use crate::shared::listing::{Listing, parse, show, take_field};
 
 /// Number of apps that are named of a deployment.
 const APPS_NAMED_MAX: usize = 3;
@@ -184,7 +184,7 @@ fn queue_lines(items: &[QueuedApp], runs: &BTreeMap<String, QueuedRun>, now: Tim
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn the_queue_counts_tasks_that_wait_for_a_lost_agent() {

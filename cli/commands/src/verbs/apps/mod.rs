@@ -21,18 +21,19 @@ use spec::explain::field_change::{rollback_changes, summary};
 use spec::explain::masking::mask_text;
 
 use crate::args::{GREEN, Output, ReleaseArgs, WaitArgs, YELLOW};
-use crate::output::table::{age, number, paint, print_json, table, text};
-use crate::output::terminal;
-use crate::shared::apps::{
+use crate::changing::locks::change;
+use crate::changing::wait::{AcceptedChange, wait_for_all, wait_for_deployment};
+use crate::changing::{plan, releases};
+use crate::inside_tasks::containers;
+use crate::lookups::apps::{
     IsGroup, app_status, below, exists, get_of_app, is_deploying, is_missing, require_app, require_wipe,
     wipe_parameter, with_data, with_similar_app,
 };
-use crate::shared::deployments::{QueuedApp, queue_items, running_deployments, stopping_failure};
-use crate::shared::ids::url_segment;
-use crate::shared::listing::{Listing, parse, take_field};
-use crate::shared::locks::change;
-use crate::shared::wait::{AcceptedChange, wait_for_all, wait_for_deployment};
-use crate::shared::{containers, plan, releases};
+use crate::lookups::deployments::{QueuedApp, queue_items, running_deployments, stopping_failure};
+use crate::lookups::ids::url_segment;
+use crate::output::listing::{Listing, parse, take_field};
+use crate::output::table::{age, number, paint, print_json, table, text};
+use crate::output::terminal;
 
 /// Time for which the list of apps shows a failure if the app is not well.
 const FAILURE_SHOWN_MILLIS: u64 = 24 * 60 * 60 * 1000;
@@ -457,7 +458,7 @@ async fn explain_missing(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::testing::{V1, V2, V3, typed};
+    use crate::testing::{V1, V2, V3, typed};
 
     #[test]
     fn a_dead_machine_is_listed_before_a_release_that_stopped_earlier() {

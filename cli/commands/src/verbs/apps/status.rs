@@ -18,14 +18,16 @@ use spec::limits::FAILURES_MAX;
 use super::deployments::wait_line;
 use super::{list_group, one_line, version_path};
 use crate::args::{GREEN, Output, RED, YELLOW};
+use crate::changing::releases;
+use crate::inside_tasks::logs::log_tasks::{LogTask, split_task_id};
+use crate::inside_tasks::{containers, logs};
+use crate::lookups::apps::{IsGroup, app_status, is_missing};
+use crate::lookups::ids::{find_app_or_task, short_deployment, short_task};
+use crate::lookups::routes::{maintenance_lines, route_lines};
+use crate::lookups::{backups, recovery};
+use crate::output::cells::{self, mebibytes, ports, scheduled_state, state};
+use crate::output::listing::{Listing, parse, take_field};
 use crate::output::table::{age, number, paint, table};
-use crate::shared::apps::{IsGroup, app_status, is_missing};
-use crate::shared::cells::{self, mebibytes, ports, scheduled_state, state};
-use crate::shared::ids::{find_app_or_task, short_deployment, short_task};
-use crate::shared::listing::{Listing, parse, take_field};
-use crate::shared::logs::log_tasks::{LogTask, split_task_id};
-use crate::shared::routes::{maintenance_lines, route_lines};
-use crate::shared::{backups, containers, logs, recovery, releases};
 
 /// Number of log lines that are shown of the last task that has failed.
 const LOG_LINES: u32 = 5;
@@ -519,7 +521,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::shared::testing::{V1, V2, typed};
+    use crate::testing::{V1, V2, typed};
 
     fn plain(lines: &[String]) -> String {
         anstream::adapter::strip_str(&lines.join("\n")).to_string()

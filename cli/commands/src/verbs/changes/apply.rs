@@ -18,17 +18,17 @@ use spec::job::TEMPORARY_LABEL;
 use super::deploy::{require_support, wait_and_print_urls};
 use super::folder::{FolderContent, mentions};
 use crate::args::{ApplyArgs, ChangeArgs, Output, RED};
+use crate::changing::definition::SourcedDefinition;
+use crate::changing::plan::{self, PlannedChange};
+use crate::changing::releases;
+use crate::changing::uploads::files::LocalFiles;
+use crate::changing::uploads::images::{LocalImages, name_all};
+use crate::changing::wait::AcceptedChange;
 use crate::host::shell::quote;
+use crate::output::listing::{Listing, parse};
+use crate::output::question::confirm;
 use crate::output::table::{paint, text};
 use crate::output::terminal;
-use crate::shared::definition::SourcedDefinition;
-use crate::shared::listing::{Listing, parse};
-use crate::shared::plan::{self, PlannedChange};
-use crate::shared::question::confirm;
-use crate::shared::releases;
-use crate::shared::uploads::files::LocalFiles;
-use crate::shared::uploads::images::{LocalImages, name_all};
-use crate::shared::wait::AcceptedChange;
 
 /// Number of apps and groups, or of jobs, without a file that are named.
 const LEFT_NAMED_MAX: usize = 10;
@@ -149,7 +149,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     local_files.upload(master).await?;
     let answer = change.send().await?;
     for job in changed_jobs.into_iter().filter(|_| !is_whole) {
-        let saved = crate::shared::jobs::put_job(master, &job.json, true).await;
+        let saved = crate::lookups::jobs::put_job(master, &job.json, true).await;
         let partly = || {
             format!("{}: this job and those after it are not saved; apply the folder again", job.beginning())
         };

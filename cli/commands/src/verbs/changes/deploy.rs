@@ -12,19 +12,19 @@ use spec::app::pod::is_pod_document;
 
 use super::apply;
 use crate::args::{ChangeArgs, DeployArgs, Output, WaitArgs};
+use crate::changing::definition::SourcedDefinition;
+use crate::changing::locks::change;
+use crate::changing::plan::{self, PlannedChange};
+use crate::changing::releases;
+use crate::changing::uploads::files::LocalFiles;
+use crate::changing::uploads::images::LocalImages;
+use crate::changing::wait::{AcceptedChange, wait_for_deployment};
 use crate::host::shell::quote;
 use crate::host::text_file::shown_name;
+use crate::lookups::apps::is_deploying;
+use crate::lookups::cluster::{require_0_4, require_0_5};
+use crate::lookups::routes::print_urls;
 use crate::output::terminal;
-use crate::shared::apps::is_deploying;
-use crate::shared::cluster::{require_0_4, require_0_5};
-use crate::shared::definition::SourcedDefinition;
-use crate::shared::locks::change;
-use crate::shared::plan::{self, PlannedChange};
-use crate::shared::releases;
-use crate::shared::routes::print_urls;
-use crate::shared::uploads::files::LocalFiles;
-use crate::shared::uploads::images::LocalImages;
-use crate::shared::wait::{AcceptedChange, wait_for_deployment};
 
 /// What to do with a Compose file that comes from standard input, or is among definitions.
 const FROM_COMPOSE: &str = "deploy it with `clusterctl compose -f FILE up`";
@@ -244,7 +244,7 @@ pub fn check_kind(document: &Value, file: &str) -> anyhow::Result<()> {
         Value::Object(fields) if fields.get("services").is_some_and(Value::is_object) => {
             bail!("{name} is a file of Docker Compose: {FROM_COMPOSE}")
         }
-        job if crate::shared::jobs::is_job(job) => {
+        job if crate::lookups::jobs::is_job(job) => {
             let file = quote(file);
             bail!(
                 "{name} is a job: `clusterctl jobs save {file}` stores it with its schedules, and `clusterctl run \
@@ -265,7 +265,7 @@ pub fn check_kind(document: &Value, file: &str) -> anyhow::Result<()> {
             bail!("{name}: every app and group needs an `id`, a string such as \"/shop/web\"")
         }
         Value::Array(list)
-            if list.iter().any(|part| crate::shared::jobs::is_job(part) || !part["apps"].is_null()) =>
+            if list.iter().any(|part| crate::lookups::jobs::is_job(part) || !part["apps"].is_null()) =>
         {
             bail!(
                 "{name} has jobs or groups among several definitions: `clusterctl apply FOLDER` takes the folder that it is in"

@@ -12,12 +12,12 @@ use base::cold::ColdSort;
 use spec::reader::{self, SourceNode};
 
 use super::deploy;
+use crate::changing::definition::SourcedDefinition;
+use crate::changing::uploads::files::sources_of;
 use crate::host::text_file;
+use crate::lookups::jobs::complete_job;
 use crate::output::table::text;
 use crate::output::terminal;
-use crate::shared::definition::SourcedDefinition;
-use crate::shared::jobs::complete_job;
-use crate::shared::uploads::files::sources_of;
 
 /// The syntaxes of definitions.
 const EXTENSIONS: [&str; 5] = ["yaml", "yml", "json", "jsonc", "json5"];
@@ -145,7 +145,7 @@ impl FolderContent {
     fn add(&mut self, file: &SourcedDefinition) -> anyhow::Result<()> {
         self.files += 1;
         // In a list, an id alone is an empty group.
-        if !file.json.is_array() && !crate::shared::jobs::is_job(&file.json) {
+        if !file.json.is_array() && !crate::lookups::jobs::is_job(&file.json) {
             deploy::check_kind(&file.json, &file.file)?;
         }
         for mut part in file.parts() {
@@ -155,7 +155,7 @@ impl FolderContent {
                     part.beginning()
                 );
             }
-            if crate::shared::jobs::is_job(&part.json) {
+            if crate::lookups::jobs::is_job(&part.json) {
                 part.json = complete_job(part.json, &part.file)?;
                 self.jobs.push(part);
             } else {

@@ -10,11 +10,11 @@ use client::{MasterClient, Method};
 use super::ca::certificate;
 use super::volumes;
 use crate::args::{AgentsVerb, GREEN, Output, RED, YELLOW};
+use crate::lookups::ids::short_agent;
+use crate::output::cells::mebibytes;
+use crate::output::listing::{Listing, parse, show, take_field};
 use crate::output::table::{number, paint, print_done, print_json, table};
 use crate::output::terminal;
-use crate::shared::cells::mebibytes;
-use crate::shared::ids::short_agent;
-use crate::shared::listing::{Listing, parse, show, take_field};
 
 /// Time between two looks at an agent that is drained.
 const DRAIN_POLL: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: AgentsVerb) -> any
         AgentsVerb::Off(agent) => {
             let result = "is off: its tasks start elsewhere, and its persistent volumes wait for it";
             schedule(master, output, &agent.agent, "off", result).await?;
-            crate::shared::recovery::print_next_step(master).await;
+            crate::lookups::recovery::print_next_step(master).await;
             Ok(())
         }
         AgentsVerb::Remove { agent, wipe, start_empty } => {
@@ -300,7 +300,7 @@ async fn remove(
     let path = format!(
         "{}?wipe={wipe}{}",
         agent_path(&agent),
-        crate::shared::cluster::start_empty_query(start_empty)
+        crate::lookups::cluster::start_empty_query(start_empty)
     );
     let answer = master.call(Method::DELETE, &path, None).await?;
     if output == Output::Json {
@@ -337,7 +337,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::shared::testing::{V2, typed};
+    use crate::testing::{V2, typed};
 
     #[test]
     fn agents_are_found_by_id_and_by_a_host_name_that_only_one_has() {

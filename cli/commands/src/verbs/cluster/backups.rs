@@ -16,12 +16,12 @@ use transfer::TransferBody;
 use super::{agents, volumes};
 use crate::args::{BackupsVerb, EnableBackupsArgs, GREEN, Output, RED, RestoreBackupArgs, YELLOW};
 use crate::backup_target;
+use crate::lookups::backups::POLL;
+use crate::lookups::ids::short_task;
+use crate::output::listing::{Listing, parse};
 use crate::output::table::{age, paint, print_done, table, text};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::shared::backups::POLL;
-use crate::shared::ids::short_task;
-use crate::shared::listing::{Listing, parse};
 
 /// Runs a verb below `backups`.
 pub async fn run(master: &MasterClient, output: Output, verb: Option<BackupsVerb>) -> anyhow::Result<()> {

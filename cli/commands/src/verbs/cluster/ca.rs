@@ -9,9 +9,9 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::args::{CaVerb, Output};
+use crate::output::listing::parse;
 use crate::output::table::print_json;
 use crate::output::terminal;
-use crate::shared::listing::parse;
 
 /// Time for which `ca rotate` waits until all masters have the new CA. Each master looks for one once a second.
 const ROTATION_WAIT: Duration = Duration::from_secs(10);
@@ -123,7 +123,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn a_rotation_names_the_agents_that_are_away() {

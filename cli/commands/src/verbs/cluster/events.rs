@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use client::MasterClient;
 
 use crate::args::Output;
+use crate::lookups::events::EventReader;
 use crate::output::terminal;
-use crate::shared::events::EventReader;
 
 /// A stream that ended sooner than this is followed by a pause of the same length.
 const STABLE_AFTER: Duration = Duration::from_secs(1);

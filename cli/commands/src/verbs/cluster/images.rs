@@ -9,11 +9,11 @@ use spec::task::image::{is_pushable, pushed_name};
 
 use super::registry_logins;
 use crate::args::{ImageArgs, ImagesVerb, Output};
+use crate::changing::uploads::images::{PATH, check_architecture, name_all, upload};
 use crate::host::local_docker;
+use crate::output::listing::Listing;
 use crate::output::table::{age, print_done, table};
 use crate::output::terminal;
-use crate::shared::listing::Listing;
-use crate::shared::uploads::images::{PATH, check_architecture, name_all, upload};
 
 /// Runs a verb of `images`.
 pub async fn run(master: &MasterClient, output: Output, verb: ImagesVerb) -> anyhow::Result<()> {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::args::{LogShippingVerb, Output};
 use crate::host::text_file;
-use crate::shared::listing::Listing;
+use crate::output::listing::Listing;
 
 const PATH: &str = "/v1/log-shipping";
 

@@ -7,9 +7,9 @@ use client::MasterClient;
 use crate::args::machine::MachinesVerb;
 use crate::args::{GREEN, Output, RED, YELLOW};
 use crate::contexts;
+use crate::lookups::ids::url_segment;
+use crate::output::listing::Listing;
 use crate::output::table::{paint, table, text};
-use crate::shared::ids::url_segment;
-use crate::shared::listing::Listing;
 
 pub async fn run(master: &MasterClient, output: Output, verb: Option<MachinesVerb>) -> anyhow::Result<()> {
     if let Some(MachinesVerb::Forecast { machine }) = verb {

@@ -9,9 +9,9 @@ use serde_json::{Value, json as value};
 
 use super::ca::certificate;
 use crate::args::{GREEN, MastersVerb, Output, RED, YELLOW};
+use crate::output::listing::{Listing, show};
 use crate::output::table::{number, paint, print_json, table, text};
 use crate::output::terminal;
-use crate::shared::listing::{Listing, show};
 
 /// Runs a verb below `masters`.
 pub async fn run(master: &MasterClient, output: Output, verb: MastersVerb) -> anyhow::Result<()> {
@@ -177,7 +177,7 @@ fn path_segment(name: &str) -> anyhow::Result<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn masters_are_listed_with_the_use_of_their_disks() {

@@ -6,10 +6,10 @@ use client::{MasterClient, Method};
 use serde_json::{Value, json};
 
 use crate::args::{GREEN, NetworkVerb, Output, RED, YELLOW};
+use crate::lookups::network::{PATH, after_setup};
+use crate::output::listing::{Listing, parse};
 use crate::output::table::{paint, table, text};
 use crate::output::terminal;
-use crate::shared::listing::{Listing, parse};
-use crate::shared::network::{PATH, after_setup};
 
 const TOO_OLD: &str = "these masters have no cluster network; upgrade them to 0.4 or later";
 

@@ -7,10 +7,10 @@ use client::{MasterClient, Method};
 
 use crate::args::Output;
 use crate::args::notify::{ChannelArgs, NotifyVerb};
+use crate::lookups::ids::url_segment;
+use crate::output::listing::Listing;
 use crate::output::table::{in_one_unit, print_done, table};
 use crate::output::terminal;
-use crate::shared::ids::url_segment;
-use crate::shared::listing::Listing;
 
 /// Runs a verb below `notify`.
 pub async fn run(master: &MasterClient, output: Output, verb: NotifyVerb) -> anyhow::Result<()> {

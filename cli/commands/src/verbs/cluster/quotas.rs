@@ -6,10 +6,10 @@ use client::{MasterClient, Method};
 use serde_json::{Map, Value, json};
 
 use crate::args::{Output, QuotaArgs, QuotaVerb, YELLOW};
+use crate::lookups::ids::url_segment;
+use crate::output::listing::{Listing, show};
 use crate::output::table::{paint, print_done, table, text};
 use crate::output::terminal;
-use crate::shared::ids::url_segment;
-use crate::shared::listing::{Listing, show};
 
 /// Runs a verb below `quota`.
 pub async fn run(master: &MasterClient, output: Output, verb: QuotaVerb) -> anyhow::Result<()> {
@@ -104,7 +104,7 @@ mod tests {
 
     use super::*;
     use crate::args::{Cli, Verb};
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     fn change(options: &[&str]) -> anyhow::Result<Value> {
         let line = [&["clusterctl", "quota", "set", "/a"], options].concat();

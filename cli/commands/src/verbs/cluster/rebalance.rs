@@ -7,11 +7,11 @@ use api::RebalanceStep;
 use client::{MasterClient, Method, app_path};
 
 use crate::args::{Output, WaitArgs};
+use crate::changing::wait::{AcceptedChange, wait_for_deployment};
+use crate::lookups::cluster::require_0_5;
+use crate::lookups::ids::url_segment;
 use crate::output::table::print_done;
 use crate::output::terminal;
-use crate::shared::cluster::require_0_5;
-use crate::shared::ids::url_segment;
-use crate::shared::wait::{AcceptedChange, wait_for_deployment};
 
 /// Stops at the first restart that fails.
 pub async fn run(master: &MasterClient, output: Output, timeout: Duration) -> anyhow::Result<ExitCode> {

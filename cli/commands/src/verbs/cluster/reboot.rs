@@ -17,9 +17,9 @@ use super::rebalance;
 use crate::args::Output;
 use crate::args::remote::RebootArgs;
 use crate::contexts::{self, parse_ssh};
+use crate::lookups::cluster::require_0_5;
+use crate::output::question::confirm;
 use crate::output::terminal;
-use crate::shared::cluster::require_0_5;
-use crate::shared::question::confirm;
 
 const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 const DOCKER_WORKS: &str = "timeout 20 docker version";

@@ -9,9 +9,9 @@ use client::{MasterClient, Method};
 use spec::task::registry::{RegistryLogin, parse_registry};
 
 use crate::args::{LoginPlace, Output};
+use crate::output::listing::Listing;
 use crate::output::table::{age, print_done, table, text};
 use crate::output::terminal;
-use crate::shared::listing::Listing;
 
 const PATH: &str = "/v1/registry-logins";
 

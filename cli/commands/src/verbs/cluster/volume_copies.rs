@@ -10,11 +10,11 @@ use system::clock::now;
 use transfer::TransferBody;
 
 use crate::args::{Output, RED, YELLOW};
+use crate::lookups::ids::url_segment;
+use crate::output::listing::take_field;
+use crate::output::question::confirm;
 use crate::output::table::{age, paint, print_json, table, time_until};
 use crate::output::terminal;
-use crate::shared::ids::url_segment;
-use crate::shared::listing::take_field;
-use crate::shared::question::confirm;
 
 const PATH: &str = "/v1/volume-copies";
 

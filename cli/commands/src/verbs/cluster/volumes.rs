@@ -24,14 +24,14 @@ use transfer::TransferBody;
 use super::agents::find as find_agent;
 use super::volume_copies;
 use crate::args::{GREEN, Output, RED, VolumesVerb, YELLOW};
+use crate::lookups::backups;
+use crate::lookups::cluster::path_of;
+use crate::lookups::ids::{short_task, url_segment};
+use crate::lookups::recovery;
+use crate::output::listing::{Listing, parse, take_field};
 use crate::output::table::{paint, print_json, table, text};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::shared::backups;
-use crate::shared::cluster::path_of;
-use crate::shared::ids::{short_task, url_segment};
-use crate::shared::listing::{Listing, parse, take_field};
-use crate::shared::recovery;
 
 /// Time between two looks at a transfer.
 const POLL: Duration = Duration::from_millis(250);

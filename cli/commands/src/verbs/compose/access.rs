@@ -10,10 +10,10 @@ use spec::wire::exec::ExecOptions;
 
 use super::services::{self, DockerState, containers, state_of};
 use crate::args::{CopyEnd, CpArgs, LogsArgs, Output, ProcessArgs, ReplicaArg, ServiceLogsArgs};
+use crate::inside_tasks::copy;
+use crate::inside_tasks::exec::{Session, Streams};
+use crate::inside_tasks::logs::{self, ProjectLog};
 use crate::output::terminal;
-use crate::shared::copy;
-use crate::shared::exec::{Session, Streams};
-use crate::shared::logs::{self, ProjectLog};
 
 impl ProcessArgs {
     pub(super) fn command(&self) -> &[String] {

@@ -19,8 +19,8 @@ use super::deployed::{DeployedProject, id_of, service_of};
 use super::{local, volumes};
 use crate::args::UpArgs;
 use crate::host::local_docker;
+use crate::lookups::ids::url_segment;
 use crate::output::terminal;
-use crate::shared::ids::url_segment;
 
 const COPIES: &str = "/v1/volume-copies";
 /// Time for a task to stop, and for its agent to copy a volume.

@@ -13,8 +13,8 @@ use spec::wire::TaskControl;
 
 use super::deployed::REMOVAL;
 use super::services::{DockerState, Service, ServiceOutline, containers, state_of};
-use crate::shared::apps::app_status;
-use crate::shared::wait::POLL_INTERVAL;
+use crate::changing::wait::POLL_INTERVAL;
+use crate::lookups::apps::app_status;
 
 /// Tells a schedule that `stop` has paused from one that a preview leaves out.
 const STOPPED_LABEL: &str = "gantry.stopped";
@@ -210,7 +210,7 @@ fn waves(services: &[Service]) -> Vec<Vec<&Service>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn a_service_starts_after_all_that_it_depends_on() {

@@ -15,12 +15,12 @@ use serde_json::{Value, json};
 use super::older_masters;
 use super::services::DockerState;
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
+use crate::lookups::apps::app_status;
+use crate::lookups::ids::url_segment;
+use crate::lookups::routes::maintenance_note;
+use crate::output::cells::scheduled_state;
+use crate::output::listing::{Listing, parse};
 use crate::output::table::{paint, table, text};
-use crate::shared::apps::app_status;
-use crate::shared::cells::scheduled_state;
-use crate::shared::ids::url_segment;
-use crate::shared::listing::{Listing, parse};
-use crate::shared::routes::maintenance_note;
 
 /// How a removal waits: it does not queue behind a deployment, which may never end.
 pub const REMOVAL: WaitArgs = WaitArgs { force: true, detach: false, timeout: Duration::from_secs(600) };

@@ -15,14 +15,14 @@ use super::control;
 use super::deployed::{DeployedProject, REMOVAL};
 use super::services::{self, DockerState, Service, containers, state_of};
 use crate::args::{DownArgs, Output, RmArgs};
+use crate::changing::releases;
+use crate::changing::wait::{AcceptedChange, wait_for_services};
 use crate::limits::TEXT_FILE_BYTES_MAX;
+use crate::lookups::backups::await_queued;
+use crate::lookups::ids::url_segment;
+use crate::output::question::confirm;
 use crate::output::table::{print_done, print_json};
 use crate::output::terminal;
-use crate::shared::backups::await_queued;
-use crate::shared::ids::url_segment;
-use crate::shared::question::confirm;
-use crate::shared::releases;
-use crate::shared::wait::{AcceptedChange, wait_for_services};
 
 pub async fn down(
     master: &MasterClient,

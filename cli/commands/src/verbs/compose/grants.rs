@@ -13,10 +13,10 @@ use spec::{Grant, MissingGrant};
 use super::local;
 use crate::args::UpArgs;
 use crate::host::shell;
+use crate::lookups::cluster::policy_path;
+use crate::lookups::network::after_setup;
+use crate::output::question::confirm;
 use crate::output::terminal;
-use crate::shared::cluster::policy_path;
-use crate::shared::network::after_setup;
-use crate::shared::question::confirm;
 
 /// All that keeps a project from being deployed, if an administrator can grant all of it.
 pub struct Needs {

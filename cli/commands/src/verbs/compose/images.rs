@@ -21,9 +21,9 @@ use transfer::TransferBody;
 use super::deployed::{DeployedProject, service_of};
 use super::{anonymous, local};
 use crate::args::{BuildArgs, UpArgs};
+use crate::changing::uploads::images::{LocalImages, PATH, architecture_of_agents, current_image, is_same};
 use crate::host::local_docker::{self, LocalImage};
 use crate::output::terminal;
-use crate::shared::uploads::images::{LocalImages, PATH, architecture_of_agents, current_image, is_same};
 
 /// Number of images that agents are asked about at once.
 const LOOKUPS_MAX: usize = 4;

@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use super::deployed;
 use super::services::{self, DockerState, Service, ServiceOutline, containers, state_of};
 use crate::args::{FormatArgs, Output, PsArgs, ReplicaArg};
+use crate::changing::releases::with_expiries;
+use crate::output::cells;
+use crate::output::listing::Listing;
 use crate::output::table::table;
-use crate::shared::cells;
-use crate::shared::listing::Listing;
-use crate::shared::releases::with_expiries;
 
 pub async fn ps(
     master: &MasterClient,

@@ -13,10 +13,10 @@ use compose::translate::{LocalPath, Surroundings, Translation, Untranslatable};
 use compose::{Options, Project};
 
 use crate::args::{ComposeVerb, ConfigLists, ProjectArgs, RED, Verb, YELLOW};
+use crate::changing::uploads::files::LocalFiles;
 use crate::contexts;
 use crate::output::table::paint;
 use crate::output::terminal;
-use crate::shared::uploads::files::LocalFiles;
 
 /// Files whose only purpose is that Git keeps their directory.
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];

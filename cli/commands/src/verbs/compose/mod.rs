@@ -28,10 +28,10 @@ use serde_json::json;
 use spec::wire::TaskControl;
 
 use crate::args::{ComposeVerb, ConfigFormat, DownArgs, Output, ProjectArgs};
+use crate::changing::releases::list as list_releases;
+use crate::output::listing::show;
 use crate::output::table::{print_done, print_json};
 use crate::output::terminal;
-use crate::shared::listing::show;
-use crate::shared::releases::list as list_releases;
 
 pub use self::local::pinned_context;
 pub use self::up::deploy_file;
@@ -68,7 +68,8 @@ pub async fn run(
     match verb {
         ComposeVerb::Versions => list_releases(master, output, &group()?).await?.print()?,
         ComposeVerb::Rollback { release, plan, wait } => {
-            return crate::shared::releases::roll_back(master, output, &group()?, release, plan, &wait).await;
+            return crate::changing::releases::roll_back(master, output, &group()?, release, plan, &wait)
+                .await;
         }
         ComposeVerb::Env { verb } => variables::run(master, output, &options, verb).await?,
         ComposeVerb::Protect { off } => {

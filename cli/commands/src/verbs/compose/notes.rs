@@ -10,9 +10,9 @@ use client::MasterClient;
 use compose::Options;
 
 use crate::args::YELLOW;
+use crate::changing::releases;
 use crate::output::table::paint;
 use crate::output::terminal;
-use crate::shared::releases;
 
 /// So many marks fit into a release. Further notes are printed each time.
 const MARKS_MAX: usize = 50;

@@ -20,9 +20,9 @@ use super::control;
 use super::deployed::id_of;
 use super::deployed::{self, DeployedProject};
 use super::services::{self, ServiceOutline};
-use crate::shared::apps::below;
-use crate::shared::ids::url_segment;
-use crate::shared::listing::{parse, take_field};
+use crate::lookups::apps::below;
+use crate::lookups::ids::url_segment;
+use crate::output::listing::{parse, take_field};
 
 /// See `SECRETS_LABEL` of the state, which newer masters set themselves.
 const CHANGED_LABEL: &str = "gantry.secrets.changedAt";

@@ -19,11 +19,11 @@ use tokio::time::sleep;
 use super::deployed::{DeployedProject, REMOVAL};
 use super::{control, local, services, up};
 use crate::args::{OneOffArgs, Output, UpArgs};
+use crate::changing::wait::{POLL_INTERVAL, ServiceLines};
 use crate::host::ended_by_signal::StopSignals;
+use crate::inside_tasks::exec::Session;
+use crate::lookups::apps::app_status;
 use crate::output::terminal;
-use crate::shared::apps::app_status;
-use crate::shared::exec::Session;
-use crate::shared::wait::{POLL_INTERVAL, ServiceLines};
 
 pub async fn run(master: &MasterClient, options: &Options, args: &OneOffArgs) -> anyhow::Result<ExitCode> {
     let service = &args.process.words[0];

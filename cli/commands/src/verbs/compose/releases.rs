@@ -14,13 +14,13 @@ use super::services::{self, Service};
 use super::up::QUERY;
 use super::{down, local, older_masters};
 use crate::args::{Expires, UpArgs};
+use crate::changing::releases;
+use crate::changing::uploads::images::name_all;
+use crate::changing::wait::{AcceptedChange, ServiceLines};
 use crate::host::git;
+use crate::output::listing::parse;
+use crate::output::question::confirm;
 use crate::output::terminal;
-use crate::shared::listing::parse;
-use crate::shared::question::confirm;
-use crate::shared::releases;
-use crate::shared::uploads::images::name_all;
-use crate::shared::wait::{AcceptedChange, ServiceLines};
 
 /// Least time that a preview gets for its uploads.
 const PREPARATION_SECONDS: u32 = 3600;

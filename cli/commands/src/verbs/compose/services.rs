@@ -14,8 +14,8 @@ use spec::wire::RestartStage;
 
 use super::deployed::DeployedProject;
 use crate::args::ReplicaArg;
-use crate::shared::listing::parse;
-use crate::shared::wait::ServiceLines;
+use crate::changing::wait::ServiceLines;
+use crate::output::listing::parse;
 
 /// The app of a service or of `run`, with its tasks.
 pub type Service = AppInfo<ServiceOutline>;

@@ -18,15 +18,15 @@ use super::deployed::{DeployedProject, id_of, service_of};
 use super::releases::{self, PreparedRelease};
 use super::{check, images, local, network, notes, older_masters, secrets, volumes};
 use crate::args::{ChangeArgs, Expires, Output, UpArgs, WaitArgs};
+use crate::changing::plan;
+use crate::changing::releases::print_effects;
+use crate::changing::uploads::files::LocalFiles;
+use crate::changing::wait::wait_for_services;
+use crate::lookups::cluster::require_0_5;
+use crate::lookups::routes::print_urls;
+use crate::output::listing::{Listing, parse};
 use crate::output::table::print_json;
 use crate::output::terminal;
-use crate::shared::cluster::require_0_5;
-use crate::shared::listing::{Listing, parse};
-use crate::shared::plan;
-use crate::shared::releases::print_effects;
-use crate::shared::routes::print_urls;
-use crate::shared::uploads::files::LocalFiles;
-use crate::shared::wait::wait_for_services;
 
 /// The files describe the whole project, so they supersede any deployment of it.
 pub(super) const QUERY: &str = "force=true&partialUpdate=false&strict=true";
@@ -187,7 +187,7 @@ struct Up<'a> {
 async fn read(master: &MasterClient, project: &Project, args: &UpArgs) -> anyhow::Result<Known> {
     require_0_5(master, "Compose projects from this version of clusterctl").await?;
     let deployed = DeployedProject::read(master, &project.name).await?;
-    let releases = crate::shared::releases::read(master, &deployed.group).await?;
+    let releases = crate::changing::releases::read(master, &deployed.group).await?;
     check::require_current_agents(master, &deployed.services).await?;
     if !args.is_for_run {
         releases::check_checkout(project, args, &releases).await?;

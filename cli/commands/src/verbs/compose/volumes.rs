@@ -26,11 +26,11 @@ use self::folder::FolderUpdate;
 use super::deployed::DeployedProject;
 use super::local;
 use crate::args::DataArgs;
+use crate::lookups::cluster::path_of;
+use crate::lookups::ids::url_segment;
+use crate::output::question::confirm;
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::shared::cluster::path_of;
-use crate::shared::ids::url_segment;
-use crate::shared::question::confirm;
 
 pub use self::members::check_members;
 pub use self::run_output::fetch_output;

@@ -12,10 +12,10 @@ use super::waiting::wait_text;
 use super::{array, painted_status};
 use crate::args::Output;
 use crate::args::accounting::{RunsArgs, UsageArgs};
+use crate::lookups::ids::url_segment;
+use crate::lookups::jobs::waiting_runs;
+use crate::output::listing::{Listing, parse};
 use crate::output::table::{age, in_one_unit, table, text};
-use crate::shared::ids::url_segment;
-use crate::shared::jobs::waiting_runs;
-use crate::shared::listing::{Listing, parse};
 
 async fn read(master: &MasterClient, path: &str) -> anyhow::Result<Value> {
     master

@@ -20,14 +20,14 @@ use super::run_output::FollowedRun;
 use crate::args::{ArrayArgs, CollectArgs, Output, RunArgs};
 use crate::host::shell::quote;
 use crate::host::text_file;
+use crate::inside_tasks::collect::{DOWNLOADS_MAX, download, shown_path};
+use crate::inside_tasks::logs::log_tasks::LogTask;
+use crate::inside_tasks::logs::{RESUME_MAX, RESUME_PAUSE};
+use crate::lookups::jobs::{job_id, last_run, run_id, run_path};
+use crate::output::listing::parse;
 use crate::output::table::{print_json, text};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::shared::collect::{DOWNLOADS_MAX, download, shown_path};
-use crate::shared::jobs::{job_id, last_run, run_id, run_path};
-use crate::shared::listing::parse;
-use crate::shared::logs::log_tasks::LogTask;
-use crate::shared::logs::{RESUME_MAX, RESUME_PAUSE};
 
 /// Pause between two looks at the run.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

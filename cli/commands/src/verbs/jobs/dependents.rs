@@ -9,10 +9,10 @@ use base::ids::RunId;
 use client::{MasterClient, StatusCode};
 use tokio::time::sleep;
 
+use crate::inside_tasks::logs::log_lines::print_note;
+use crate::inside_tasks::logs::{RESUME_MAX, RESUME_PAUSE};
+use crate::lookups::jobs::run_path;
 use crate::output::table::text;
-use crate::shared::jobs::run_path;
-use crate::shared::logs::log_lines::print_note;
-use crate::shared::logs::{RESUME_MAX, RESUME_PAUSE};
 
 /// Pause between two looks at the pipeline.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -6,9 +6,9 @@ use client::{MasterClient, Method};
 use spec::wire::exec::ExecOptions;
 
 use super::command_job::shell_command;
+use crate::inside_tasks::exec::{Session, Streams, find_task};
+use crate::lookups::jobs::run_path;
 use crate::output::terminal;
-use crate::shared::exec::{Session, Streams, find_task};
-use crate::shared::jobs::run_path;
 
 /// The task. It ends with the exit code of the command once the client has all output, and after 30 seconds without a command, so
 /// that a client that has vanished holds nothing.

@@ -20,17 +20,17 @@ use serde_json::Value;
 
 use self::waiting::wait_text;
 use crate::args::{GREEN, JobsArgs, Output, RED, YELLOW};
-use crate::output::table::{age, number, paint, print_json, table, text, time_until};
-use crate::output::terminal;
-use crate::shared::apps::{has_persistent, require_wipe, wipe_parameter};
-use crate::shared::definition::SourcedDefinition;
-use crate::shared::ids::{find_app_or_task, is_short, short_task};
-use crate::shared::jobs::{
+use crate::changing::definition::SourcedDefinition;
+use crate::changing::uploads::files::LocalFiles;
+use crate::lookups::apps::{has_persistent, require_wipe, wipe_parameter};
+use crate::lookups::ids::{find_app_or_task, is_short, short_task};
+use crate::lookups::jobs::{
     active_run, complete_job, ended_runs, find_job, is_enabled, job_id, put_job, run_id, run_named, run_path,
     runs_left, waiting_runs,
 };
-use crate::shared::listing::{Listing, parse, show};
-use crate::shared::uploads::files::LocalFiles;
+use crate::output::listing::{Listing, parse, show};
+use crate::output::table::{age, number, paint, print_json, table, text, time_until};
+use crate::output::terminal;
 
 /// Number of runs in a list that say what they have not saved. Each takes a request.
 const SAVE_FAILURES_MAX: usize = 20;
@@ -278,8 +278,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::shared::jobs::not_run_text;
-    use crate::shared::testing::typed;
+    use crate::lookups::jobs::not_run_text;
+    use crate::testing::typed;
 
     #[test]
     fn a_job_has_the_resources_of_an_app_unless_it_names_others() {

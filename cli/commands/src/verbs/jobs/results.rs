@@ -18,14 +18,14 @@ use super::{array, require_own_group};
 use crate::args::results::CollectRunArgs;
 use crate::args::{CollectArgs, LogFile, LogsArgs, Output, RunArgs};
 use crate::host::shell::quote;
+use crate::inside_tasks::collect::{Collection, RunFiles, download, saved_task, shown_path};
+use crate::inside_tasks::logs;
+use crate::inside_tasks::logs::log_lines::{LineFormat, is_error, write_all};
+use crate::inside_tasks::logs::log_tasks::{LogTask, split_task_id, unended_tasks};
+use crate::lookups::jobs::{job_id, last_run, run_id, run_named, run_path, runs_before};
 use crate::output::table::{in_one_unit, text};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
-use crate::shared::collect::{Collection, RunFiles, download, saved_task, shown_path};
-use crate::shared::jobs::{job_id, last_run, run_id, run_named, run_path, runs_before};
-use crate::shared::logs;
-use crate::shared::logs::log_lines::{LineFormat, is_error, write_all};
-use crate::shared::logs::log_tasks::{LogTask, split_task_id, unended_tasks};
 
 /// Adds to a job what the options keep. What 0.4 could do works as it did, from sandboxes, until the whole cluster is upgraded.
 pub(super) async fn add_options(

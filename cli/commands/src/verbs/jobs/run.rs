@@ -22,19 +22,19 @@ use super::run_output::{self, FollowedRun};
 use super::waiting::wait_for_start;
 use super::{array, dependents, print_answer, read_job, require_own_group};
 use crate::args::{Output, RunArgs};
+use crate::changing::definition::SourcedDefinition;
+use crate::changing::uploads::files::LocalFiles;
+use crate::changing::uploads::images::LocalImages;
 use crate::connection::{has_status, refusal};
 use crate::host::ended_by_signal::{EndedBySignal, StopSignals};
 use crate::host::shell::quote;
+use crate::inside_tasks::collect;
+use crate::inside_tasks::logs::log_lines::Unwritable;
+use crate::lookups::cluster::{require_0_4, require_0_6};
+use crate::lookups::jobs::{job_id, put_job, run_path};
+use crate::output::listing::parse;
 use crate::output::table::text;
 use crate::output::terminal;
-use crate::shared::cluster::{require_0_4, require_0_6};
-use crate::shared::collect;
-use crate::shared::definition::SourcedDefinition;
-use crate::shared::jobs::{job_id, put_job, run_path};
-use crate::shared::listing::parse;
-use crate::shared::logs::log_lines::Unwritable;
-use crate::shared::uploads::files::LocalFiles;
-use crate::shared::uploads::images::LocalImages;
 
 /// Maximum time to print what the tasks of a stopped run still write. It is longer than most take to end.
 const LAST_OUTPUT_MAX: Duration = Duration::from_secs(10);

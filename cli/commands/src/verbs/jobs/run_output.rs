@@ -24,15 +24,17 @@ use tokio::time::{sleep, timeout};
 use super::waiting::WaitNotes;
 use crate::args::{LogFile, Output};
 use crate::connection::refusal;
-use crate::output::table::text;
-use crate::shared::apps::is_missing;
-use crate::shared::jobs::run_path;
-use crate::shared::logs::log_lines::{LineFormat, Unwritable, is_error, print_note, take_lines, write_all};
-use crate::shared::logs::log_tasks::{
+use crate::inside_tasks::logs::log_lines::{
+    LineFormat, Unwritable, is_error, print_note, take_lines, write_all,
+};
+use crate::inside_tasks::logs::log_tasks::{
     LogQueue, LogTask, TASKS_MAX, log_path, split_task_id, tasks_of_run, unended_tasks, unseen_tasks,
 };
-use crate::shared::logs::older_masters::{PrintedAmount, print_task};
-use crate::shared::logs::{self, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
+use crate::inside_tasks::logs::older_masters::{PrintedAmount, print_task};
+use crate::inside_tasks::logs::{self, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
+use crate::lookups::apps::is_missing;
+use crate::lookups::jobs::run_path;
+use crate::output::table::text;
 
 /// Interval at which a small run is checked for new tasks and for its end. It grows with the run, up to five times.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -555,7 +557,7 @@ impl RunPrinter<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn a_task_is_given_up_only_without_an_exit_code_and_with_a_replacement() {

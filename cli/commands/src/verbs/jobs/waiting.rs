@@ -8,10 +8,10 @@ use base::time::Timestamp;
 use client::MasterClient;
 use spec::task::agent_text::without_counts;
 
+use crate::inside_tasks::logs::log_tasks::has_started;
+use crate::lookups::jobs::{run_path, waiting_runs};
 use crate::output::standing::with_standing;
 use crate::output::terminal;
-use crate::shared::jobs::{run_path, waiting_runs};
-use crate::shared::logs::log_tasks::has_started;
 
 /// Pause between two looks at a run that has no task yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -89,7 +89,7 @@ pub async fn wait_for_start(master: &MasterClient, is_command: bool, run: &RunId
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn a_command_that_finds_no_room_is_told_how_to_ask_for_less() {

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use crate::args::routes::IngressVerb;
 use crate::args::{AcmeVerb, Output, RoutesArgs};
 use crate::host::text_file;
+use crate::lookups::routes::{NO_INGRESS, route_lines, routes_path};
+use crate::output::listing::{Listing, read_known, show};
 use crate::output::table::{table, text};
-use crate::shared::listing::{Listing, read_known, show};
-use crate::shared::routes::{NO_INGRESS, route_lines, routes_path};
 
 const TOO_OLD: &str = "these masters have no load balancer; upgrade them to 0.4 or later";
 const ACME_PATH: &str = "/v1/acme";

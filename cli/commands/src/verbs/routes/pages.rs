@@ -8,10 +8,10 @@ use super::page_lines;
 use crate::args::Output;
 use crate::args::pages::{MaintenanceMode, PageVerb};
 use crate::host::text_file;
-use crate::shared::cluster;
-use crate::shared::ids::url_segment;
-use crate::shared::listing::Listing;
-use crate::shared::routes::route_lines;
+use crate::lookups::cluster;
+use crate::lookups::ids::url_segment;
+use crate::lookups::routes::route_lines;
+use crate::output::listing::Listing;
 
 /// Runs a verb, and shows the routes that it concerns.
 pub async fn run(master: &MasterClient, output: Output, verb: PageVerb) -> anyhow::Result<()> {

@@ -16,10 +16,10 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
 use crate::host::local_port;
+use crate::inside_tasks::exec::{PING_INTERVAL, next_message, running_tasks};
+use crate::lookups::cluster::require_0_5;
+use crate::lookups::ids::find_logged;
 use crate::output::terminal;
-use crate::shared::cluster::require_0_5;
-use crate::shared::exec::{PING_INTERVAL, next_message, running_tasks};
-use crate::shared::ids::find_logged;
 
 /// Tasks that are tried for one connection. During a deployment some don't listen yet, or no longer.
 const ATTEMPTS_MAX: usize = 3;

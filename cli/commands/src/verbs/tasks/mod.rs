@@ -13,14 +13,14 @@ use client::{MasterClient, Method, app_path};
 use serde_json::json as value;
 
 use crate::args::{GREEN, Output, RED, YELLOW};
+use crate::lookups::apps::{IsGroup, below, get_of_app};
+use crate::lookups::deployments::{QueuedApp, queue_items};
+use crate::lookups::ids::find_task;
+use crate::output::cells::{self, ports, role, state};
+use crate::output::listing::{Listing, parse, take_field};
+use crate::output::question::confirm;
 use crate::output::table::{age, paint, print_json, table};
 use crate::output::terminal;
-use crate::shared::apps::{IsGroup, below, get_of_app};
-use crate::shared::cells::{self, ports, role, state};
-use crate::shared::deployments::{QueuedApp, queue_items};
-use crate::shared::ids::find_task;
-use crate::shared::listing::{Listing, parse, take_field};
-use crate::shared::question::confirm;
 
 /// Lists tasks, of one app, of a group or of all, and those that wait to be started.
 pub async fn list(master: &MasterClient, output: Output, app: Option<&str>) -> anyhow::Result<Listing> {
@@ -181,7 +181,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn a_reason_that_tasks_of_an_app_share_is_shown_once() {

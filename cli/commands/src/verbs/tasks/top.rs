@@ -8,10 +8,10 @@ use base::cold::ColdSort;
 use client::MasterClient;
 
 use crate::args::Output;
+use crate::lookups::ids::short_task;
+use crate::output::cells::mebibytes;
+use crate::output::listing::{Listing, show, take_field};
 use crate::output::table::{number, table};
-use crate::shared::cells::mebibytes;
-use crate::shared::ids::short_task;
-use crate::shared::listing::{Listing, show, take_field};
 
 /// Number of agents that are shown.
 const AGENTS_SHOWN: usize = 8;
@@ -95,7 +95,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn the_busiest_come_first() {

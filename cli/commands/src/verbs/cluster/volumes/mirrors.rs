@@ -10,12 +10,12 @@ use serde_json::Value;
 
 use super::{POLL, choose, find_agent, find_connected, finish, mounted_by, name_of};
 use crate::args::{FailoverArgs, MirrorArgs, Output};
+use crate::lookups::cluster::path_of;
+use crate::lookups::ids::url_segment;
+use crate::output::listing::parse;
+use crate::output::question::confirm;
 use crate::output::table::print_json;
 use crate::output::terminal;
-use crate::shared::cluster::path_of;
-use crate::shared::ids::url_segment;
-use crate::shared::listing::parse;
-use crate::shared::question::confirm;
 
 /// Describes a mirror in one line.
 pub(super) fn summary(mirror: &MirrorInfo) -> String {
@@ -157,6 +157,6 @@ pub(super) async fn fail_over(
     let path =
         format!("{}/failover?machineIsOff={}&force={}", path_of(&volume), args.machine_is_off, args.force);
     finish(master, output, &volume, master.call(Method::POST, &path, None).await?, args.detach).await?;
-    crate::shared::recovery::print_next_step(master).await;
+    crate::lookups::recovery::print_next_step(master).await;
     Ok(())
 }

@@ -23,7 +23,7 @@ use transfer::TransferBody;
 use super::docker::{self, DockerData};
 use super::merge::{Checkout, GitStatus, LocalFile, Merge, Side, SyncRecord};
 use crate::args::DataArgs;
-use crate::shared::cluster::path_of;
+use crate::lookups::cluster::path_of;
 
 /// File times are coarse, so a file that has changed this recently may change again without getting another time.
 const SETTLE_SECONDS: i64 = 2;

@@ -10,7 +10,7 @@ use compose::translate::definition::AppDefinition;
 use compose::translate::{Translation, anchor_of, on_machines};
 use transfer::TransferBody;
 
-use crate::shared::ids::url_segment;
+use crate::lookups::ids::url_segment;
 use crate::verbs::compose::deployed::DeployedProject;
 
 /// The label with the chosen machines, so that the choice holds while they are down.

@@ -9,8 +9,8 @@ use client::{MasterClient, Method};
 use compose::translate::Translation;
 use transfer::TransferBody;
 
+use crate::lookups::cluster::path_of;
 use crate::output::terminal;
-use crate::shared::cluster::path_of;
 
 /// By how much the clock of the command's machine may be behind that of the masters.
 const CLOCK_SECONDS: u64 = 2;

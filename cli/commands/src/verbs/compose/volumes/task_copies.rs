@@ -15,8 +15,8 @@ use super::folder::choice;
 use super::merge::Side;
 use crate::args::DataArgs;
 use crate::host::shell::quote;
-use crate::shared::copy::unpack;
-use crate::shared::logs::log_tasks::LogTask;
+use crate::inside_tasks::copy::unpack;
+use crate::inside_tasks::logs::log_tasks::LogTask;
 use crate::verbs::compose::deployed::{DeployedProject, id_of, service_of};
 
 /// Returns an error for each copy with writes that the local files lack.

@@ -26,8 +26,8 @@ use super::run;
 use crate::args::slurm::{ControlAction, SlurmCommand, SlurmVerb};
 use crate::args::{Cli, ClientArgs, Output, Verb};
 use crate::host::text_file;
+use crate::lookups::cluster::{self, require_0_5, require_0_6};
 use crate::output::terminal;
-use crate::shared::cluster::{self, require_0_5, require_0_6};
 use crate::{connection, verbs};
 
 /// More ids do not fit into a URL, and are picked from the whole list.
@@ -188,7 +188,7 @@ async fn send_signal(
             unreachable!()
         };
         ensure!(
-            crate::shared::exec::run(master, args).await? == ExitCode::SUCCESS,
+            crate::inside_tasks::exec::run(master, args).await? == ExitCode::SUCCESS,
             "job {} has not got the signal",
             row.number
         );

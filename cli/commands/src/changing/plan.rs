@@ -8,12 +8,12 @@ use client::{MasterClient, Method, StatusCode};
 use serde_json::Value;
 use spec::explain::field_change::FieldChange;
 
-use super::apps::{require_wipe, wipe_parameter};
-use super::ids::short_task;
-use super::listing::Listing;
 use super::locks::change;
 use crate::args::{GREEN, Output, RED, YELLOW};
 use crate::connection::has_status;
+use crate::lookups::apps::{require_wipe, wipe_parameter};
+use crate::lookups::ids::short_task;
+use crate::output::listing::Listing;
 use crate::output::table::paint;
 use crate::output::terminal;
 
@@ -193,10 +193,21 @@ fn eviction_line(eviction: &PlannedEviction) -> String {
 /// Formats the changed fields of an app, a group or a job.
 fn change_lines(changes: &[FieldChange]) -> impl Iterator<Item = String> {
     let value = |value: &Option<Value>| value.as_ref().map_or_else(|| "(none)".to_owned(), Value::to_string);
-    changes
-        .iter()
-        .map(FieldChange::masked)
-        .map(move |one| format!("  {}: {} -> {}", one.field, value(&one.before), value(&one.after)))
+    changes.iter().map(FieldChange::masked).map(move |one| {
+        let line = format!("  {}: {} -> {}", one.field, value(&one.before), value(&one.after));
+        if one.field.starts_with("env") { line } else { with_short_hashes(&line) }
+    })
+}
+
+/// Shortens the hashes of images and files as Docker does.
+fn with_short_hashes(text: &str) -> String {
+    let mut short = String::new();
+    for part in text.split_inclusive(|c: char| !c.is_ascii_hexdigit()) {
+        let digits = part.trim_end_matches(|c: char| !c.is_ascii_hexdigit());
+        short += if digits.len() == 64 { &digits[..12] } else { digits };
+        short += &part[digits.len()..];
+    }
+    short
 }
 
 /// Returns the ids of the apps and groups that a change would remove.
@@ -222,7 +233,7 @@ pub fn removal_lines(plan: &ShownPlan) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn a_plan_is_printed_field_by_field() {
@@ -243,6 +254,13 @@ mod tests {
             the group /g changes\n  dependencies: [] -> [\"/c\"]\nthe group /h is removed\n\
             the job report is new";
         assert_eq!(anstream::adapter::strip_str(&lines(&plan).join("\n")).to_string(), expected);
+    }
+
+    #[test]
+    fn only_whole_hashes_are_shortened() {
+        let (hash, other) = ("ab".repeat(32), "c".repeat(63));
+        let short = with_short_hashes(&format!("\"sha256:{hash}\" -> é {other} {hash}"));
+        assert_eq!(short, format!("\"sha256:abababababab\" -> é {other} abababababab"));
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub fn refuse(document: &Value) -> anyhow::Result<()> {
 }
 
 fn unknown_fields(document: &Value) -> Vec<Violation> {
-    if crate::shared::jobs::is_job(document) {
+    if crate::lookups::jobs::is_job(document) {
         job::unknown_fields(document)
     } else if group::is_group(document) {
         group::unknown_fields(document)

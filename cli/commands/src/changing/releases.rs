@@ -11,12 +11,12 @@ use base::time::Timestamp;
 use client::{MasterClient, Method};
 use serde_json::json;
 
-use super::ids::url_segment;
-use super::listing::{Listing, parse};
 use super::plan;
 use super::wait::{AcceptedChange, ServiceLines, wait_for_services};
 use crate::args::{Output, ReleaseArgs, WaitArgs};
 use crate::host::git;
+use crate::lookups::ids::url_segment;
+use crate::output::listing::{Listing, parse};
 use crate::output::table::{age, in_one_unit, print_json, table, text};
 use crate::output::terminal;
 
@@ -139,12 +139,13 @@ pub async fn roll_back(
     let ask = async || Ok(master.call(Method::POST, &path, None).await?);
     let planned = match plan::despite_protection(master, only_plans, ask).await {
         // Masters of 0.5 have no plan. The rollback itself says if a release is missing.
-        Err(error) if super::apps::is_missing(&error) && !only_plans => json!({}),
+        Err(error) if crate::lookups::apps::is_missing(&error) && !only_plans => json!({}),
         planned => planned?,
     };
     let ReleasePlan { release: number, effects, .. } = parse(&planned)?;
     if only_plans {
-        terminal::print_error(&format!("{group} would roll back to release {}", text(number)));
+        let commits = commits_of_rollback(&known(master, group).await, number).unwrap_or_default();
+        terminal::print_error(&format!("{group} would roll back to release {}{commits}", text(number)));
         Listing::of(output, planned, |plan| plan::lines(&plan))?.print()?;
         print_effects_of_rollback(effects, true);
         return Ok(ExitCode::SUCCESS);
@@ -154,7 +155,7 @@ pub async fn roll_back(
         let question = format!(
             "These secrets return to their earlier values, also for later releases: {names}. Go on? [y/N]"
         );
-        anyhow::ensure!(super::question::confirm(&question).await?, "nothing was changed");
+        anyhow::ensure!(crate::output::question::confirm(&question).await?, "nothing was changed");
     }
 
     let to = to(number.map(|number| number.to_string()).or(release));
@@ -175,6 +176,14 @@ pub async fn roll_back(
     }
     warn_of_later_variables(master, group, &known(master, group).await, release).await;
     Ok(if report.has_succeeded() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Says from which commit to which a rollback leads, if both releases have one.
+fn commits_of_rollback(list: &ReleaseList, number: Option<u64>) -> Option<String> {
+    let origins = || list.releases.iter().map(|release| &release.origin);
+    let from = origins().max_by_key(|origin| origin.number)?.commit.as_ref()?;
+    let to = origins().find(|origin| Some(origin.number) == number)?.commit.as_ref()?;
+    Some(format!(", from the commit {from:.10} to {to:.10}"))
 }
 
 /// A rollback leaves the project's variables, so the next `up` would deploy a bad value again.

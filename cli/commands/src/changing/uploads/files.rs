@@ -16,9 +16,9 @@ use client::MasterClient;
 use serde_json::{Map, Value, json};
 
 use super::parts::parts_of;
+use crate::changing::uploads;
 use crate::host::text_file::shown_name;
 use crate::output::terminal;
-use crate::shared::uploads;
 
 /// Number of ignored paths that a note names.
 const IGNORED_SHOWN: usize = 5;

@@ -205,7 +205,7 @@ fn status_line(app: &AppOutcome, waits: Option<&str>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn the_status_line_has_task_counts_and_the_reason_of_the_wait() {

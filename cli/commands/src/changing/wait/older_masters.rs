@@ -4,7 +4,7 @@ use api::{AppList, AppOutcome, AppOutline, DeploymentInfo, ListedApp, OutcomeInf
 use client::MasterClient;
 
 use super::{AcceptedChange, POLL_INTERVAL, ProgressView};
-use crate::shared::deployments::running_deployments;
+use crate::lookups::deployments::running_deployments;
 
 /// Ids have up to 512 bytes, and masters take 64 KiB of address and headers.
 const APPS_PER_LIST: usize = 100;
@@ -19,7 +19,8 @@ pub async fn poll(
     outcome: &mut OutcomeInfo,
 ) -> anyhow::Result<()> {
     loop {
-        *outcome = look(master, change, failures_max).await?;
+        let has_ended_well = outcome.result == "watching";
+        *outcome = look(master, change, failures_max, has_ended_well).await?;
         view.show(outcome, master.now());
         if outcome.phase() != OutcomePhase::Running {
             return Ok(());
@@ -28,10 +29,12 @@ pub async fn poll(
     }
 }
 
+/// `has_ended_well` says that the deployment was seen to be over before any newer change had its apps.
 pub async fn look(
     master: &MasterClient,
     change: &AcceptedChange,
     failures_max: u32,
+    has_ended_well: bool,
 ) -> anyhow::Result<OutcomeInfo> {
     let deployments = running_deployments(master).await?;
     let running = deployments.iter().find(|one| {
@@ -45,6 +48,7 @@ pub async fn look(
 
     let id = running.map_or(&change.deployment, |one| &one.id);
     let is_reverted = deployments.iter().any(|one| one.reverts.as_ref() == Some(id));
+    let has_newer_change = apps.iter().any(|app| app.definition.version > Some(change.version));
     let has_failed = |app: &&ListedApp| {
         let is_of_change = app.last_failure.as_ref().is_some_and(|last| last.version == change.version);
         let keeps_crashing = failures_max > 0
@@ -63,10 +67,12 @@ pub async fn look(
         ("failed", "failing", format!("{0} has failed. To see why: clusterctl status {0}", app.definition.id))
     } else if is_reverted {
         ("failed", "cancelled", format!("deployment {id} was cancelled"))
+    } else if running.is_none() && has_newer_change && !has_ended_well {
+        ("failed", "replaced", format!("a newer change has replaced deployment {id}"))
     } else if running.is_some() || !apps.iter().all(is_proven) {
         (
             "running",
-            "deploying",
+            if running.is_some() { "deploying" } else { "watching" },
             format!("The deployment continues; to cancel it: clusterctl deployments cancel {id}"),
         )
     } else if change.removed.is_empty()

@@ -22,12 +22,12 @@ use tokio::sync::mpsc;
 use tokio::time::{interval, timeout};
 use tokio_tungstenite::tungstenite::Message;
 
-use super::apps::get_of_app;
-use super::cluster;
 use super::containers::{self, state_of};
-use super::ids::{find_logged, url_segment};
-use super::jobs::{run_id, run_path};
 use crate::args::ExecArgs;
+use crate::lookups::apps::get_of_app;
+use crate::lookups::cluster;
+use crate::lookups::ids::{find_logged, url_segment};
+use crate::lookups::jobs::{run_id, run_path};
 use crate::output::terminal;
 
 /// Maximum number of bytes of the input in one message; masters accept twice as much.

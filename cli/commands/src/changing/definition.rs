@@ -7,10 +7,11 @@ use client::{ClientError, ErrorResponse, StatusCode};
 use serde_json::Value;
 use spec::reader::{self, SourceNode};
 
-use super::{jobs, misspelt};
+use super::misspelt;
 use crate::args::YELLOW;
 use crate::host::shell::quote;
 use crate::host::text_file;
+use crate::lookups::jobs;
 use crate::output::table::paint;
 use crate::output::terminal;
 

@@ -12,8 +12,8 @@ use super::log_lines::{LineFormat, is_error, print_note, take_lines, write_all};
 use super::log_tasks::{LogTask, TASKS_MAX, last_failed_task, locate, log_path, started_tasks, tasks_of_run};
 use super::{ProjectLog, Subject};
 use crate::args::{LogFile, LogsArgs, Output};
-use crate::shared::apps::below;
-use crate::shared::jobs::run_path;
+use crate::lookups::apps::below;
+use crate::lookups::jobs::run_path;
 
 /// What was printed of a task's logs.
 #[derive(Clone, Copy, Debug, Default)]

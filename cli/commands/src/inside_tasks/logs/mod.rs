@@ -16,12 +16,12 @@ use client::{MasterClient, app_path};
 use futures_util::future::join_all;
 
 use self::log_tasks::{LogTask, log_path};
-use super::apps::{IsGroup, get_of_app, is_missing};
 use super::containers;
-use super::ids::{find_logged, is_short};
-use super::jobs::run_id;
 use crate::args::{LogFile, LogsArgs, Output};
 use crate::connection::refusal;
+use crate::lookups::apps::{IsGroup, get_of_app, is_missing};
+use crate::lookups::ids::{find_logged, is_short};
+use crate::lookups::jobs::run_id;
 
 /// Pause before a broken log stream is opened again.
 pub const RESUME_PAUSE: Duration = Duration::from_millis(500);

@@ -7,9 +7,9 @@ use client::{ClientError, MasterClient, Method, deployment_ids};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::apps::status_path;
-use super::deployments::{created_apps, running_deployments, stopping_failure};
-use super::listing::parse;
+use crate::lookups::apps::status_path;
+use crate::lookups::deployments::{created_apps, running_deployments, stopping_failure};
+use crate::output::listing::parse;
 use crate::output::terminal;
 
 /// Number of apps of a deployment that are named.
@@ -131,7 +131,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn a_change_of_one_app_is_told_how_all_apps_of_the_deployment_go_back() {

@@ -15,9 +15,9 @@ use spec::job::{ArrayIndexes, index_name};
 use spec::limits::{ARRAY_ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX};
 
 use crate::args::LogFile;
-use crate::shared::containers::state_of;
-use crate::shared::ids::{short_task, url_segment};
-use crate::shared::jobs::{run_id, run_path, runs_before};
+use crate::inside_tasks::containers::state_of;
+use crate::lookups::ids::{short_task, url_segment};
+use crate::lookups::jobs::{run_id, run_path, runs_before};
 
 /// Number of tasks whose logs are printed at once. Each takes two connections, and a process may have about 1,000 files.
 pub const TASKS_MAX: usize = 200;
@@ -334,7 +334,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn attempts_of_an_instance_are_printed_one_after_the_other() {

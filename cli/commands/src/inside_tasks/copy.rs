@@ -16,11 +16,12 @@ use spec::job::saved_files::sandbox_path;
 use transfer::TransferBody;
 
 use super::collect::{Collection, RunFiles};
-use super::ids::find_logged;
-use super::jobs::{run_id, run_path};
+use super::containers;
+use super::exec;
 use super::logs::log_tasks::{LogTask, latest_tasks, locate};
-use super::{containers, exec};
 use crate::args::{CopyEnd, CpArgs};
+use crate::lookups::ids::find_logged;
+use crate::lookups::jobs::{run_id, run_path};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
 

@@ -29,7 +29,7 @@ pub fn role(is_primary: Option<bool>) -> &'static str {
 
 /// Returns the short id of a task, followed by its name if it is a member.
 pub fn task_name(id: &str, member: Option<&str>) -> String {
-    let id = super::ids::short_task(id);
+    let id = crate::lookups::ids::short_task(id);
     match member {
         Some(member) => format!("{id} ({member})"),
         None => id,

@@ -13,9 +13,9 @@ use super::ProjectLog;
 use super::log_lines::{LineFormat, is_error, write_out};
 use super::log_tasks::{LogTask, tasks_of_run};
 use crate::args::{LogFile, LogsArgs, Output};
+use crate::inside_tasks::containers;
+use crate::lookups::jobs::{run_id, run_path};
 use crate::output::terminal;
-use crate::shared::containers;
-use crate::shared::jobs::{run_id, run_path};
 
 const ENTRIES_PER_WRITE: usize = 512;
 

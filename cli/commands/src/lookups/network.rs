@@ -7,7 +7,7 @@ use client::MasterClient;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::listing::parse;
+use crate::output::listing::parse;
 
 pub const PATH: &str = "/v1/network";
 

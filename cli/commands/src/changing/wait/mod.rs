@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 
 use self::progress::ProgressBars;
 pub use self::services::{ServiceLines, wait_for_services};
-use super::deployments::{running_deployments, stopping_failure};
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
 use crate::host::ended_by_signal::StopSignals;
+use crate::lookups::deployments::{running_deployments, stopping_failure};
 use crate::output::table::{paint, print_json};
 use crate::output::terminal;
 

@@ -57,7 +57,7 @@ pub async fn look(
         [] => nothing_to_do(),
         [path] => match master.get_optional(path).await? {
             Some(found) => found,
-            None => older_masters::look(master, change, failures_max).await?,
+            None => older_masters::look(master, change, failures_max, false).await?,
         },
         _ => return Ok(()),
     };

@@ -17,8 +17,8 @@ use super::log_lines::{LineFormat, is_error, print_note, take_lines, write_all};
 use super::log_tasks::LogTask;
 use super::{ProjectLog, RESUME_MAX, RESUME_PAUSE, Subject, older_masters};
 use crate::args::{LogFile, LogsArgs, Output};
-use crate::shared::cluster::require_0_6;
-use crate::shared::containers::{self, OutlineContainer};
+use crate::inside_tasks::containers::{self, OutlineContainer};
+use crate::lookups::cluster::require_0_6;
 
 /// A line as it is printed, and whether it goes to standard error.
 type Text = (Vec<u8>, bool);

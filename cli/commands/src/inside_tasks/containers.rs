@@ -6,7 +6,7 @@ use client::{MasterClient, app_path};
 use serde_json::Value;
 use spec::task::template::{ContainerRole, MAIN_CONTAINER};
 
-use super::jobs::run_id;
+use crate::lookups::jobs::run_id;
 use crate::output::terminal;
 
 /// A container in a definition.
@@ -96,7 +96,7 @@ pub fn state_of(task: TaskPhase, containers: &[ContainerState], name: Option<&st
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::testing::typed;
+    use crate::testing::typed;
 
     #[test]
     fn the_hint_names_the_first_main_container_and_the_others() {

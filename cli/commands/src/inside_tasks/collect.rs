@@ -13,10 +13,10 @@ use futures_util::{StreamExt, stream};
 use indicatif::HumanBytes;
 
 use super::copy::unpack;
-use super::jobs::{run_path, runs_before};
 use super::logs::log_tasks::{LogTask, latest_tasks, split_task_id};
 use crate::args::{CollectArgs, LogFile};
 use crate::host::shell::quote;
+use crate::lookups::jobs::{run_path, runs_before};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
 
