@@ -24,6 +24,15 @@ pub fn short_task(task: &str) -> String {
     task.parse::<TaskId>().map_or_else(|_| task.to_owned(), |task| short_uuid(&task.instance.uuid))
 }
 
+/// Returns the short id of a task, followed by its name if it is a member.
+pub fn task_name(id: &str, member: Option<&str>) -> String {
+    let id = short_task(id);
+    match member {
+        Some(member) => format!("{id} ({member})"),
+        None => id,
+    }
+}
+
 /// Returns the beginning of a deployment's id; other texts as they are.
 pub fn short_deployment(id: &str) -> String {
     id.parse::<Uuid>().map_or_else(|_| id.to_owned(), |id| short_uuid(&id))

@@ -27,15 +27,6 @@ pub fn role(is_primary: Option<bool>) -> &'static str {
     is_primary.map_or("", |is_primary| if is_primary { ", primary" } else { ", standby" })
 }
 
-/// Returns the short id of a task, followed by its name if it is a member.
-pub fn task_name(id: &str, member: Option<&str>) -> String {
-    let id = crate::lookups::ids::short_task(id);
-    match member {
-        Some(member) => format!("{id} ({member})"),
-        None => id,
-    }
-}
-
 /// Returns the note for a task whose app has no primary; empty for any other.
 pub fn primary_note(failure: Option<&str>) -> String {
     failure.map(|failure| format!("its primary check fails: {failure}")).unwrap_or_default()

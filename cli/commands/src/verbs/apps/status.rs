@@ -22,7 +22,7 @@ use crate::changing::releases;
 use crate::inside_tasks::logs::log_tasks::{LogTask, split_task_id};
 use crate::inside_tasks::{containers, logs};
 use crate::lookups::apps::{IsGroup, app_status, is_missing};
-use crate::lookups::ids::{find_app_or_task, short_deployment, short_task};
+use crate::lookups::ids::{find_app_or_task, short_deployment, short_task, task_name};
 use crate::lookups::routes::{maintenance_lines, route_lines};
 use crate::lookups::{backups, recovery};
 use crate::output::cells::{self, mebibytes, ports, scheduled_state, state};
@@ -342,7 +342,7 @@ fn task_lines(status: &AppStatus, now: Timestamp) -> Vec<String> {
             None => "-".to_owned(),
         };
         rows.add_row([
-            cells::task_name(&task.id, task.member.as_deref()),
+            task_name(&task.id, task.member.as_deref()),
             state(&task.state, task.outdated, task.agent_silent_seconds) + cells::role(task.primary),
             health,
             task.host.to_string(),

@@ -15,7 +15,7 @@ use serde_json::json as value;
 use crate::args::{GREEN, Output, RED, YELLOW};
 use crate::lookups::apps::{IsGroup, below, get_of_app};
 use crate::lookups::deployments::{QueuedApp, queue_items};
-use crate::lookups::ids::find_task;
+use crate::lookups::ids::{find_task, task_name};
 use crate::output::cells::{self, ports, role, state};
 use crate::output::listing::{Listing, parse, take_field};
 use crate::output::question::confirm;
@@ -65,7 +65,7 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
         };
         rows.add_row([
             task.app_id.to_string(),
-            cells::task_name(&task.id, task.member.as_deref()),
+            task_name(&task.id, task.member.as_deref()),
             state(shown, task.outdated == Some(true), task.agent_silent_seconds) + role(task.primary),
             health(task),
             task.machine_name().to_owned(),
