@@ -143,16 +143,21 @@ fn old_tasks_keep_their_secret_and_a_revert_takes_back_the_new_one() {
 fn an_automatic_revert_is_a_release_that_stands_until_the_next_one() {
     let mut test = TestState::new(1);
     let strategy = json!({"minimumHealthCapacity": 1, "maximumOverCapacity": 1, "autoRevert": true});
-    let fields =
-        |cmd: &str| json!({"instances": 1, "cmd": cmd, "container": null, "upgradeStrategy": strategy});
-    deploy(&mut test, 1, fields("good"));
-    test.start_task("/shop/web", 0, 31_000);
+    // The agent has no certificate, so it takes no app with secrets.
+    let deploy = |test: &mut TestState, number: u8, cmd: &str| {
+        let fields = json!({"instances": 1, "cmd": cmd, "upgradeStrategy": strategy});
+        let change = release(test, number, app("/shop/web", fields));
+        let Outcome::Deployed { id, .. } = send(test, change) else { panic!("it is refused") };
+        id
+    };
+    deploy(&mut test, 1, "good");
+    let old = test.start_task("/shop/web", 0, 31_000);
     test.advance(60_000);
     test.complete_all();
 
-    let id = deploy(&mut test, 2, fields("bad"));
-    let task = test.start_task("/shop/web", 0, 31_001);
-    test.report_state(&task, TaskState::Failed);
+    let id = deploy(&mut test, 2, "bad");
+    let new = test.place("/shop/web", 0, &[31_001]).into_iter().find(|task| *task != old).unwrap();
+    test.report_state(&new, TaskState::Failed);
     let deployment = test.change(Vec::new()).id;
     test.run(Command::RevertDeployment { id, deployment });
 
@@ -164,7 +169,7 @@ fn an_automatic_revert_is_a_release_that_stands_until_the_next_one() {
     );
     assert!(test.state.is_rolled_back(group, &test.state.releases_of_group(group)[1]));
 
-    deploy(&mut test, 3, fields("better"));
+    deploy(&mut test, 3, "better");
     assert!(test.state.standing_rollbacks().is_empty());
 }
 
