@@ -34,8 +34,11 @@ pub const PROBES_MAX: usize = 256;
 const CONTAINER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time to wait for an answer of Docker after a command in a container has taken too long.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time between probes of a task that is still starting, if the interval of its check is longer (Docker's `start_interval`).
+/// Longest time between probes of a task that is still starting (Docker's `start_interval`).
 const START_INTERVAL: Duration = Duration::from_secs(5);
+/// Shortest such time for a request or a connection, and for a command.
+const START_PAUSE_MIN: Duration = Duration::from_millis(20);
+const COMMAND_START_PAUSE_MIN: Duration = Duration::from_millis(250);
 /// A closed port is tried again after a tenth of the time for which it has been closed, and at least this.
 const PORT_PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Maximum number of bytes of a response body that are read.
@@ -56,8 +59,10 @@ enum ProbeError {
 }
 
 /// Probes one check until the future is dropped. A readiness check ends when it has passed. `result` takes
-/// each result and returns whether to continue. It does not get the failures of further probes in the start period, so a task
-/// fails its check as often as without these.
+/// each result and returns whether to continue.
+///
+/// The regular probes follow the check's delay and interval. Until the task first passes, there are further ones between them, so that
+/// it serves as soon as it can. `result` does not get their failures, so a task fails its check as often as without them.
 pub async fn run<F>(
     spec: ProbeSpec,
     task: TaskId,
@@ -68,9 +73,10 @@ pub async fn run<F>(
     F: Future<Output = bool>,
 {
     let began = Instant::now();
-    let mut start_period_end = Instant::now() + spec.start_period;
-    let mut due = Instant::now() + spec.initial_delay;
-    let (mut next, mut was_run, mut host) = (due, true, None);
+    let mut due = began + spec.initial_delay;
+    let mut start_period_end = due.max(began + spec.start_period);
+    let mut next = if spec.probes_early { began } else { due };
+    let (mut was_run, mut host) = (true, None);
     loop {
         sleep_until(next).await;
         let Ok(permit) = limit.acquire().await else {
@@ -99,8 +105,19 @@ pub async fn run<F>(
             };
             due = Instant::now() + pause;
         }
-        let early = Instant::now() + START_INTERVAL;
+        let early = Instant::now() + start_pause(&spec.action, began.elapsed());
         next = if early < start_period_end { due.min(early) } else { due };
+    }
+}
+
+/// Returns the pause after a failed probe of a task that has been starting for this long.
+///
+/// A request costs little, so the task loses at most a tenth of its time. A command costs a process, and may pass while a database
+/// only initialises itself, so its pauses double. After the delay of a Compose service they are the same as Docker's.
+fn start_pause(action: &ProbeAction, starting_for: Duration) -> Duration {
+    match action {
+        ProbeAction::Command(_) => starting_for.clamp(COMMAND_START_PAUSE_MIN, START_INTERVAL),
+        _ => (starting_for / 10).clamp(START_PAUSE_MIN, START_INTERVAL),
     }
 }
 

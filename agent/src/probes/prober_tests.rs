@@ -79,6 +79,7 @@ fn spec(probe: ProbeAction) -> ProbeSpec {
         key: CheckKey::Health(0),
         initial_delay: Duration::ZERO,
         start_period: Duration::ZERO,
+        probes_early: false,
         interval: Duration::from_millis(5),
         // A busy machine does not reach it.
         timeout: Duration::from_secs(30),
@@ -321,6 +322,38 @@ async fn further_probes_of_a_starting_task_are_no_further_failures() {
     });
     running.await;
     assert_eq!(seconds, [0, 60, 120, 180]);
+}
+
+#[tokio::test]
+async fn a_task_that_listens_is_found_before_its_first_regular_check_even_without_a_grace_period() {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let (hour, action) = (Duration::from_secs(3600), ProbeAction::Connect(socket.local_addr().unwrap()));
+    let check = ProbeSpec { initial_delay: hour, interval: hour, probes_early: true, ..spec(action) };
+    let runtime = Arc::new(HollowRuntime::new(HollowOptions::default()));
+
+    let mut results = Vec::new();
+    let running = run(check, task(1), runtime, Arc::new(Semaphore::new(1)), |_, result| {
+        results.push(result);
+        std::future::ready(false)
+    });
+    let listening = async {
+        tokio::time::sleep(3 * START_PAUSE_MIN).await;
+        socket.listen(1).unwrap()
+    };
+    let (ended, _listener) = tokio::join!(tokio::time::timeout(Duration::from_secs(60), running), listening);
+
+    ended.expect("it ends");
+    assert!(matches!(results[..], [ProbeResult::Passed(_)]), "{results:?}");
+}
+
+#[test]
+fn a_command_is_repeated_more_slowly_than_a_request_while_a_task_starts() {
+    let pauses = |action: ProbeAction| {
+        [0, 1, 3, 600].map(|seconds| start_pause(&action, Duration::from_secs(seconds)).as_millis())
+    };
+    assert_eq!(pauses(ProbeAction::Connect("127.0.0.1:1".parse().unwrap())), [20, 100, 300, 5_000]);
+    assert_eq!(pauses(ProbeAction::Command(Vec::new())), [250, 1_000, 3_000, 5_000]);
 }
 
 /// Returns a probe of a server with one status for `shop.test` and another for all other hosts. 0 closes the connection.

@@ -399,6 +399,7 @@ fn probe_spec(action: ProbeAction) -> ProbeSpec {
         key: crate::core::checks::CheckKey::Health(0),
         initial_delay: Duration::ZERO,
         start_period: Duration::ZERO,
+        probes_early: false,
         interval: Duration::from_secs(60),
         timeout: Duration::from_secs(20),
         forwarded_to: None,

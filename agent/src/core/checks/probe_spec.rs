@@ -25,6 +25,8 @@ const INTERVAL_SECONDS_MIN: u32 = 1;
 const TIMEOUT_SECONDS_DEFAULT: u32 = 20;
 /// The pauses between attempts to connect to a port that is still closed grow up to this.
 const PORT_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// A readiness check has no grace period of its own, so it has the default one of health checks.
+const READINESS_START_PERIOD: Duration = Duration::from_secs(300);
 const PORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One check of one task.
@@ -38,6 +40,8 @@ pub struct ProbeSpec {
     pub interval: Duration,
     /// Time from now in which there are further probes between these, until one passes: what is left of the grace period.
     pub start_period: Duration,
+    /// Whether there are such probes from now on, and at least until the first regular one. No setting has asked for a delay then.
+    pub probes_early: bool,
     /// Longest duration of a probe.
     pub timeout: Duration,
     /// The port in the container to which Docker forwards the probe; `None` if it connects to the task itself.
@@ -140,7 +144,11 @@ pub fn probe_specs(target: &CheckTarget, agent: IpAddr) -> Vec<ProbeSpec> {
         spec.start_period = spec.start_period.saturating_sub(age);
     }
     if target.runtime == RuntimeKind::Hollow {
-        specs.iter_mut().for_each(|spec| spec.action = ProbeAction::AlwaysPasses);
+        // A simulated task stands for a program that needs until its first regular check.
+        for spec in &mut specs {
+            spec.action = ProbeAction::AlwaysPasses;
+            spec.probes_early = false;
+        }
     }
     specs
 }
@@ -247,6 +255,7 @@ fn health_spec(key: CheckKey, check: &HealthCheck, endpoints: &TaskEndpoints<'_>
         key,
         initial_delay: seconds(check.first_after_seconds()),
         start_period: seconds(check.grace_period_seconds),
+        probes_early: check.is_external(),
         interval: seconds(check.interval_seconds.max(INTERVAL_SECONDS_MIN)),
         timeout: timeout(check.timeout_seconds),
         forwarded_to: endpoints.forwarded_to(&action),
@@ -294,7 +303,8 @@ fn readiness_spec(index: u32, check: &ReadinessCheck, endpoints: &TaskEndpoints<
     ProbeSpec {
         key: CheckKey::Readiness(index),
         initial_delay: Duration::ZERO,
-        start_period: Duration::ZERO,
+        start_period: READINESS_START_PERIOD,
+        probes_early: true,
         interval: seconds(check.interval_seconds.max(INTERVAL_SECONDS_MIN)),
         timeout: timeout(check.timeout_seconds),
         forwarded_to: endpoints.forwarded_to(&action),
@@ -312,6 +322,7 @@ fn port_spec(index: usize, endpoints: &TaskEndpoints<'_>) -> ProbeSpec {
         key: CheckKey::Port(index),
         initial_delay: Duration::ZERO,
         start_period: Duration::ZERO,
+        probes_early: false,
         interval: PORT_INTERVAL_MAX,
         timeout: PORT_TIMEOUT,
         forwarded_to: endpoints.forwarded_to(&action),
