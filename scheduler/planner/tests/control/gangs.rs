@@ -85,6 +85,31 @@ fn a_run_goes_on_elsewhere_when_an_agent_is_lost_or_drained() {
     assert_eq!((cluster.restarts(&run).count, cluster.restarts(&run).failures), (2, 1));
 }
 
+#[test]
+fn a_run_with_a_checkpoint_leaves_a_drained_agent_at_once_and_uses_no_attempt() {
+    for roles in [json!([]), json!([{"name": "worker", "instances": 2}])] {
+        let mut cluster = TestCluster::new(4, 1);
+        let job = job("a", json!({"roles": roles, "checkpoint": {"path": "state"}}), json!({"cmd": "sleep"}));
+        cluster.apply(vec![Command::Job(JobCommand::Create { job })]);
+        cluster.apply(vec![Command::Job(JobCommand::Start {
+            job: JobId::parse("a").unwrap(),
+            planned_for: None,
+        })]);
+        cluster.run(MINUTE);
+        let run = cluster.state.runs.keys().next().unwrap().clone();
+        let before = cluster.running_instances(&run);
+
+        let change = SchedulingChange::Drain { timeout_millis: Some(60 * MINUTE) };
+        cluster.apply(vec![Command::SetScheduling { agent: before[0].agent.clone(), change }]);
+        cluster.run(10_000);
+
+        // Its policy is NEVER, so an attempt that counted would have ended it.
+        let after = cluster.running_instances(&run);
+        assert_eq!(after.len(), before.len(), "{roles}");
+        assert!(after.iter().all(|task| task.agent != before[0].agent), "{roles}");
+    }
+}
+
 /// The machine may only be cut off, and the instance runs until then.
 #[test]
 fn an_instance_is_replaced_when_its_agent_has_surely_ended_it() {

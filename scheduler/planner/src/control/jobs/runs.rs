@@ -13,7 +13,7 @@ use base::time::Timestamp;
 use spec::job::{Job, Schedule, TEMPORARY_LABEL};
 use spec::primitives::resources::Resources;
 use state::feasibility::Requirements;
-use state::{Event, JobCommand, JobEntry, MissedStarts, Run, State, StopReason, Task};
+use state::{Event, Goal, JobCommand, JobEntry, MissedStarts, Run, State, StopReason, Task};
 
 use crate::control::actions::{AppActions, CommandBuilder};
 use crate::control::apps::app_view::{AppView, ClockJumps};
@@ -345,6 +345,19 @@ fn missed_starts(schedule: &Schedule, after: Timestamp, until: Timestamp) -> Opt
     Some(MissedStarts { first, last: schedule.latest_run(after, until)?, count: count as u32 })
 }
 
+/// Whether a run leaves a drained machine without waiting for the deadline. With a checkpoint it loses nothing by that: it gets its
+/// notice, returns to the queue without using an attempt, and continues elsewhere. The indexes of an array end one by one anyway.
+fn moves_at_once(run: &Run, view: &AppView<'_>) -> bool {
+    let may_be_requeued = run.job.checkpoint.is_some()
+        && run.info.array.is_none()
+        && run.job.run.restart.requeue_interrupted != Some(false)
+        && !run.is_ending()
+        && view.state.feature_level().since_0_7();
+    let is_drained =
+        |task: &&Arc<Task>| task.is_migrating && task.goal == Goal::Running && view.can_end(task);
+    may_be_requeued && view.unsettled.iter().any(is_drained)
+}
+
 fn examine_run(
     state: &State,
     run: &Run,
@@ -375,6 +388,13 @@ fn examine_run(
     if let Some(first) = tasks.first().copied() {
         let view = AppView::of_run(state, &first.app.id, tasks, now, settings);
         let view = AppView { term_began, clock_jumps, ..view };
+        if moves_at_once(run, &view) {
+            return RunActions::propose(JobCommand::Interrupt {
+                run: run.info.id.clone(),
+                indexes: None,
+                requeues: true,
+            });
+        }
         let mut of_tasks = AppActions::default();
         failing_tasks::handle_unreachable(&view, &mut of_tasks);
         failing_tasks::replace_overdue(&view, &mut of_tasks);
