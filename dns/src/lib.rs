@@ -24,12 +24,13 @@ pub mod zone;
 
 pub use forward::Upstream;
 pub use forward::machine::{address_towards, has_address};
-pub use forward::network_names::{NetworkName, NetworkNames};
+pub use forward::network_names::{NETWORK_TTL_SECONDS, NetworkName, NetworkNames};
 pub use forward::resolv_conf::ClusterServers;
 pub use forward::settings::{ForwardSettings, ForwardZone, IpNetwork, ResolverList};
 pub use metrics::DnsMetrics;
 pub use net::shared_port;
 pub use resolver::last_answers::LastAnswers;
+pub use server::asked_names::{AskedNames, RecentAnswers};
 pub use server::shared_zone::SharedZone;
 pub use spec::dns::names;
 pub use wire::{answer, packet};

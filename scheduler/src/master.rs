@@ -172,7 +172,11 @@ impl Master {
         )));
         tasks.spawn(boxed(proposer::run(receivers.commands, cluster.clone(), log.clone(), shutdown.clone())));
         tasks.spawn(boxed(assign_cluster_id(cluster.clone(), shutdown.clone())));
-        tasks.spawn(boxed(control_driver::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(control_driver::run_with_peers(
+            cluster.clone(),
+            Some(peers.clone()),
+            shutdown.clone(),
+        )));
         tasks.spawn(boxed(load_driver::run(cluster.clone(), shutdown.clone())));
         tasks.spawn(boxed(problem_reporter::run(cluster.clone(), shutdown.clone())));
         tasks.spawn(boxed(master::notifications::run(cluster.clone(), shutdown.clone())));
@@ -319,6 +323,7 @@ fn serve_dns(
     upstream.set_network_names(Arc::new(dns_zone::service_names::ServiceNames(cluster.clone())));
     // A master starts its DNS server once.
     let _ = cluster.dns_metrics.set(upstream.metrics().clone());
+    let _ = cluster.asked_names.set(zone.asked().clone());
     let serve_stale = cluster.options.dns_stale;
     let names = MasterNames { zone: zone.clone(), freshness: observed, serve_stale, upstream };
     let versions = watch::Sender::default();

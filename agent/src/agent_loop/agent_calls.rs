@@ -35,6 +35,8 @@ pub(super) struct CallContext {
     task_volumes: Vec<spec::task::volumes::VolumeKey>,
     /// Whether a task may still run that has to have ended before volumes are copied.
     is_volume_in_use: bool,
+    /// How long ago the resolver gave out the addresses that the call is about.
+    answer_age: std::time::Duration,
     docker_socket: Option<PathBuf>,
     /// The pull of the image that the call is about.
     pull: Result<PrePullLaunch, crate::task::RuntimeError>,
@@ -155,7 +157,12 @@ impl AgentLoop {
             _ => false,
         };
         let dumping = if let AgentCall::Backup(call) = call { backup_calls::task_of(call) } else { None };
+        let answer_age = match (call, &self.network) {
+            (AgentCall::AnswerAge(addresses), Some(network)) => network.answer_age(addresses),
+            _ => std::time::Duration::from_millis(u64::MAX),
+        };
         CallContext {
+            answer_age,
             task_volumes: dumping.map(|task| self.core.volumes_of(task)).unwrap_or_default(),
             is_volume_in_use,
             pull,
@@ -235,6 +242,7 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
         AgentCall::ProbeNetwork(machines) => {
             crate::network::probe(machines, context.disk.root().to_owned()).await
         }
+        AgentCall::AnswerAge(_) => Ok(TransferBody::json(&context.answer_age.as_millis())),
         AgentCall::Store(key, call) => context.trees.answer(key, call, body).await,
         AgentCall::WriteFiles(at) => {
             let runtime = context.runtime.ok_or_else(|| not_running(&at.task))?;

@@ -6,6 +6,7 @@
 //! `network check`, `tunnel_watch` and `silence`, and `routes` finds what diverts their traffic.
 
 mod echo;
+mod given_addresses;
 mod interrupted;
 mod kernel;
 mod links;
@@ -189,6 +190,11 @@ impl NetworkHandle {
 
     pub(crate) fn names(&self) -> Arc<dyn NetworkNames> {
         self.names.clone()
+    }
+
+    /// Returns how long ago the resolver may last have given out one of these addresses.
+    pub(crate) fn answer_age(&self, addresses: &[std::net::Ipv4Addr]) -> std::time::Duration {
+        self.names.answer_age(addresses)
     }
 
     /// Returns why the network does not work on this machine, although it is enabled.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{PoisonError, RwLock};
+use std::time::{Duration, Instant};
 
 use base::cold::ColdCollect;
 use dns::{NetworkName, NetworkNames};
@@ -12,9 +13,14 @@ use spec::app::cluster_network::SERVICE_DOMAIN;
 use spec::policy::ALL;
 use spec::wire::network::{AppAddress, NetworkContainer, NetworkTable};
 
+use super::given_addresses::GivenAddresses;
+
 /// The names in the latest table.
 #[derive(Default)]
-pub(crate) struct TableNames(RwLock<Option<NameIndex>>);
+pub(crate) struct TableNames {
+    index: RwLock<Option<NameIndex>>,
+    given: GivenAddresses,
+}
 
 struct NameIndex {
     /// Its machines and backends, which no name needs, may be outdated.
@@ -43,7 +49,7 @@ impl TableNames {
         }
         let changed: BTreeSet<_> = before.changes(now).filter_map(NetworkRow::address).cold_collect();
         if let Some(mut table) = now.excerpt(changed.iter().map(|address| (*address).into()))
-            && let Some(index) = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner)
+            && let Some(index) = &mut *self.index.write().unwrap_or_else(PoisonError::into_inner)
         {
             changed
                 .iter()
@@ -51,9 +57,14 @@ impl TableNames {
         }
     }
 
+    /// Returns how long ago the resolver may last have given out one of these addresses.
+    pub(crate) fn answer_age(&self, addresses: &[Ipv4Addr]) -> Duration {
+        self.given.age_of(addresses, Instant::now())
+    }
+
     pub(crate) fn set(&self, table: Option<NetworkTable>) {
         let index = table.map(NameIndex::new);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = index;
+        *self.index.write().unwrap_or_else(PoisonError::into_inner) = index;
     }
 }
 
@@ -190,7 +201,7 @@ impl NameIndex {
 
 impl NetworkNames for TableNames {
     fn find(&self, name: &str, client: IpAddr) -> NetworkName {
-        let Some(index) = &*self.0.read().unwrap_or_else(PoisonError::into_inner) else {
+        let Some(index) = &*self.index.read().unwrap_or_else(PoisonError::into_inner) else {
             return NetworkName::Other;
         };
         if let Some(name) = name.strip_suffix(SERVICE_DOMAIN).and_then(|name| name.strip_suffix('.')) {
@@ -199,11 +210,18 @@ impl NetworkNames for TableNames {
                 .get(name)
                 .map_or(NetworkName::Missing, |address| NetworkName::Address(*address));
         }
-        index.container(client).map_or(NetworkName::Other, |client| index.find_short(name, client))
+        let found =
+            index.container(client).map_or(NetworkName::Other, |client| index.find_short(name, client));
+        match &found {
+            NetworkName::Address(address) => self.given.note(&[*address], Instant::now()),
+            NetworkName::Addresses(addresses) => self.given.note(addresses, Instant::now()),
+            _ => {}
+        }
+        found
     }
 
     fn has_client(&self, client: IpAddr) -> bool {
-        let index = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         index.as_ref().is_some_and(|index| index.container(client).is_some())
     }
 }

@@ -11,8 +11,8 @@ pub struct ZoneArgs {
     /// Domain of the names of the cluster. Agents use a new domain after their next start.
     #[arg(long, default_value = "mesos", value_parser = domain, value_name = "DOMAIN")]
     pub dns_domain: String,
-    /// TTL of DNS responses: how long clients may cache them. A task that is replaced gets SIGTERM a second after this time has passed,
-    /// unless its app has a `taskKillDelaySeconds`.
+    /// TTL of DNS responses: how long clients may cache them. A task that is replaced gets SIGTERM a second after the last response with it
+    /// has expired, unless its app has a `taskKillDelaySeconds`.
     #[arg(long, default_value_t = TTL_SECONDS, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub dns_ttl: u32,
     /// Include all running tasks in an app's DNS records, as Mesos-DNS does, even those that are unhealthy or not ready.

@@ -12,7 +12,7 @@ use crate::wire::answer::{self, ZoneAnswer};
 use crate::wire::packet::{DnsTransport, Query};
 
 /// An address lasts as long as its app, so this matters mostly for the addresses of single tasks.
-const TTL_SECONDS: u32 = 5;
+pub const NETWORK_TTL_SECONDS: u32 = 5;
 /// How long a query waits until its container is known, and how often it looks. glibc asks again after 5 s.
 const WAIT_MAX: Duration = Duration::from_secs(4);
 const WAIT_STEP: Duration = Duration::from_millis(10);
@@ -64,8 +64,9 @@ impl NetworkName {
         let found = match self {
             Self::Address(address) => return Self::Addresses(vec![address]).reply(query, via),
             Self::Addresses(addresses) if matches!(query.kind, RecordType::A | RecordType::ANY) => {
-                let record =
-                    |address| Record::from_rdata(query.name.clone(), TTL_SECONDS, RData::A(A(address)));
+                let record = |address| {
+                    Record::from_rdata(query.name.clone(), NETWORK_TTL_SECONDS, RData::A(A(address)))
+                };
                 ZoneAnswer::of(addresses.into_iter().map(record).collect())
             }
             Self::Addresses(_) => ZoneAnswer::of(Vec::new()),

@@ -16,10 +16,12 @@ use base::random::splitmix64;
 use hickory_proto::rr::RecordType;
 use uuid::Uuid;
 
+use crate::server::asked_names::AskedNames;
 use crate::server::large_record_set::LargeRecordSet;
 use crate::wire::answer::{self, REFERENCE, REFERENCE_END, ZoneAnswer};
 use crate::wire::packet::{self, DnsTransport, HEADER, NAME_MAX, UsualQuery};
 use crate::zone::Zone;
+use crate::zone::name_slots::NameSlot;
 
 /// Maximum size of all answers of one UDP socket, or of all connections, with their questions: enough for 100,000
 /// names.
@@ -49,6 +51,9 @@ pub(crate) struct EncodedAnswers {
     seed: u64,
     /// Number of queries so far.
     queries: u64,
+    /// Where answers are recorded, and with which time.
+    asked: Option<Arc<AskedNames>>,
+    now: u32,
 }
 
 /// The position of an answer: first its key, then the message.
@@ -63,6 +68,7 @@ struct EncodedAnswer {
     uses_left: u16,
     /// Whether the message has no records, because each client gets others of a large set.
     is_large: bool,
+    slot: NameSlot,
 }
 
 impl EncodedAnswer {
@@ -89,7 +95,15 @@ impl EncodedAnswers {
             large_set_bytes: 0,
             seed,
             queries: 0,
+            asked: None,
+            now: 0,
         }
+    }
+
+    /// Records the next answers with this time.
+    pub(crate) fn set_time(&mut self, asked: &Arc<AskedNames>, now: u32) {
+        self.asked.get_or_insert_with(|| asked.clone());
+        self.now = now;
     }
 
     /// Answers from this zone from now on. Answers of another one are dropped.
@@ -169,6 +183,9 @@ impl EncodedAnswers {
             _ if may_encode => self.encode(hash, key, query, random)?,
             _ => return None,
         };
+        if let Some(asked) = &self.asked {
+            asked.note(known.slot, self.now);
+        }
         let start = reply.len();
         if !known.is_large {
             reply.extend_from_slice(&self.bytes[known.message()]);
@@ -204,7 +221,7 @@ impl EncodedAnswers {
         if is_transfer || !zone.contains(&query.name) {
             return None;
         }
-        let limit = query.limit(self.via);
+        let (limit, slot) = (query.limit(self.via), zone.slot_of(&query.name));
         // An answer that was used often is made again, and with it the set.
         let is_used_up = self.answers.get(&hash).is_some_and(|earlier| earlier.is_large);
         let set = self.large_sets.get(without_size(key)).filter(|_| !is_used_up);
@@ -214,7 +231,7 @@ impl EncodedAnswers {
             let message = answer::encode(&query, &found, self.via);
             let count = packet::u16_at(&message, 6).map_or(0, usize::from);
             if count == found.answers.len() + found.left_out {
-                return Some(self.keep(hash, key, &message, false));
+                return Some(self.keep(hash, key, &message, false, slot));
             }
         }
         if !has_set {
@@ -223,11 +240,18 @@ impl EncodedAnswers {
         }
         let without_records = ZoneAnswer { left_out: 1, ..ZoneAnswer::of(Vec::new()) };
         let message = answer::encode(&query, &without_records, self.via);
-        Some(self.keep(hash, key, &message, true))
+        Some(self.keep(hash, key, &message, true, slot))
     }
 
     /// Keeps a message, in the place of the last one with this key if it fits.
-    fn keep(&mut self, hash: u64, key: &[u8], message: &[u8], is_large: bool) -> EncodedAnswer {
+    fn keep(
+        &mut self,
+        hash: u64,
+        key: &[u8],
+        message: &[u8],
+        is_large: bool,
+        slot: NameSlot,
+    ) -> EncodedAnswer {
         // A key is little more than a question. It and a message are shorter than 2^16.
         let (key_bytes, message_bytes) = (key.len() as u16, message.len() as u16);
         let before = self.answers.get(&hash).copied();
@@ -240,7 +264,15 @@ impl EncodedAnswers {
                 let start = self.bytes.len() as u32;
                 self.bytes.extend_from_slice(key);
                 self.bytes.extend_from_slice(message);
-                EncodedAnswer { start, key_bytes, message_bytes, space: message_bytes, uses_left, is_large }
+                EncodedAnswer {
+                    start,
+                    key_bytes,
+                    message_bytes,
+                    space: message_bytes,
+                    uses_left,
+                    is_large,
+                    slot,
+                }
             }
         };
         self.bytes[kept.message()].copy_from_slice(message);

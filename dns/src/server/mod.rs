@@ -7,6 +7,7 @@
 //! does. While it knows no leader, questions for the names of the leader get SERVFAIL at once, also from clients that accept old
 //! answers. Queries that carry the id of another cluster get SERVFAIL: their agents have known another master at this address.
 
+pub(crate) mod asked_names;
 pub(crate) mod encoded_answers;
 mod large_record_set;
 mod response_rates;
@@ -127,8 +128,9 @@ impl MasterNames {
         if !self.is_answering(query.accepts_stale()) {
             return packet::error(packet, ResponseCode::ServFail);
         }
-        let found =
-            self.zone.load().lookup_within(&query.name, query.kind, secure_random(), query.limit(via));
+        let (zone, asked) = (self.zone.load(), self.zone.asked());
+        asked.note(zone.slot_of(&query.name), asked.now());
+        let found = zone.lookup_within(&query.name, query.kind, secure_random(), query.limit(via));
         let mut reply = answer::encode(query, &found, via);
         if query.accepts_stale() {
             // Says how old the data is, so that the resolver can compare it with its own last answer.
@@ -149,6 +151,7 @@ impl Handler for MasterNames {
     fn choose_zone(&self, answers: &mut EncodedAnswers) -> Option<Arc<Zone>> {
         let (is_answering, zone) = (self.is_answering(false), self.zone.load());
         answers.set_zone(is_answering.then_some(&zone));
+        answers.set_time(self.zone.asked(), self.zone.asked().now());
         Some(zone)
     }
 

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use super::asked_names::AskedNames;
 use crate::lock;
 use crate::zone::Zone;
 
@@ -16,12 +17,22 @@ struct CurrentZone {
     zone: Mutex<Arc<Zone>>,
     /// Whether the zone was read since the last update began.
     is_read: AtomicBool,
+    asked: Arc<AskedNames>,
 }
 
 impl SharedZone {
     /// Shares a zone.
     pub fn new(zone: Zone) -> Self {
-        Self(Arc::new(CurrentZone { zone: Mutex::new(Arc::new(zone)), is_read: AtomicBool::new(false) }))
+        Self(Arc::new(CurrentZone {
+            zone: Mutex::new(Arc::new(zone)),
+            is_read: AtomicBool::new(false),
+            asked: Arc::new(AskedNames::new()),
+        }))
+    }
+
+    /// Returns the record of when its names were last answered.
+    pub fn asked(&self) -> &Arc<AskedNames> {
+        &self.0.asked
     }
 
     /// Returns the present zone, which later updates do not change. May wait for one update.

@@ -27,6 +27,7 @@ mod hash_index;
 mod instances;
 mod listing;
 mod name_parser;
+pub(crate) mod name_slots;
 mod runs;
 mod task;
 mod task_key;

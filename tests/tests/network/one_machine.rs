@@ -148,3 +148,40 @@ fn docker_without_its_rules_or_its_bridge_is_a_condition_of_the_machine() -> any
         wait_for_problem(&cluster, "Docker's bridge (docker0")
     })
 }
+
+#[test]
+fn an_old_replica_stays_while_a_container_may_have_cached_its_own_address() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        build_image(&[])?;
+        let cluster = start(scratch)?;
+        let mut db = server("/shop/db");
+        db["instances"] = json!(2);
+        db["networks"][0]["labels"] = json!({"GANTRY_REPLICAS": "shop-db"});
+        deploy(&cluster, &[db, server("/shop/web")])?;
+        let old = cluster.running_tasks()?;
+        let are_named = || {
+            let tasks = cluster.running_tasks()?;
+            anyhow::Ok(old.iter().all(|task| tasks.contains(task)))
+        };
+
+        // By then nothing counts as cached only because the servers have just started.
+        std::thread::sleep(std::time::Duration::from_secs(6));
+        let mut asked_at = std::time::Instant::now();
+        wait_until("the tasks", || ask(&cluster, "/shop/web", "tasks.db:5432"))?;
+        cluster.request_ok("PATCH", "/v2/apps/shop/db", &json!({"env": {"VERSION": "2"}}))?;
+        wait_for("the old tasks to leave the names", || {
+            let began = std::time::Instant::now();
+            let has_asked = ask(&cluster, "/shop/web", "tasks.db:5432").is_ok();
+            let has_old = are_named()?;
+            if has_asked && has_old {
+                asked_at = began;
+            }
+            Ok(!has_old)
+        })?;
+
+        settle(&cluster)?;
+        assert!(asked_at.elapsed().as_secs() >= 5, "{:?}", asked_at.elapsed());
+        Ok(())
+    })
+}

@@ -54,6 +54,8 @@ pub enum AgentCall {
     ShipLogs(bool),
     /// Answers with the [`Reachability`](spec::wire::network::Reachability) of each of these machines on the cluster network, as JSON.
     ProbeNetwork(Vec<std::net::Ipv4Addr>),
+    /// Answers how many milliseconds ago the resolver last gave one of these addresses to a container, as JSON. Since protocol 12.
+    AnswerAge(Vec<std::net::Ipv4Addr>),
 }
 
 /// What an agent asks of the leader.

@@ -300,6 +300,8 @@ pub struct MasterContext {
     pub agents_held_back: AtomicUsize,
     /// The counters of this master's DNS server, once it has been started.
     pub dns_metrics: OnceLock<Arc<DnsMetrics>>,
+    /// When it has last answered for which names.
+    pub asked_names: OnceLock<Arc<dns::AskedNames>>,
     /// What keeps new tasks away from agents; maintained by the agent server of the leader.
     agent_conditions: watch::Sender<Arc<AgentConditions>>,
     /// The last term of this leader for which `agent_conditions` are known.
@@ -381,6 +383,7 @@ impl MasterContext {
             agent_sessions: AtomicUsize::new(0),
             agents_held_back: AtomicUsize::new(0),
             dns_metrics: OnceLock::new(),
+            asked_names: OnceLock::new(),
             agent_conditions: watch::Sender::default(),
             conditions_term: watch::Sender::default(),
             placement_holds: watch::Sender::default(),

@@ -16,9 +16,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
+use super::cached_names;
 use super::usage_feed::{USAGE_INTERVAL, UsageFeed};
 use crate::agent_sessions::rights::pre_pull_rights;
 use crate::context::{CommandError, MasterContext, StreamSource};
+use crate::quorum::peers::Peers;
 
 /// Pause before a command is proposed again after the queue was full.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
@@ -30,14 +32,24 @@ const IDLE_DECISIONS_MAX: u32 = 3;
 /// Time for which entries are collected before the next decision.
 const IDLE_PAUSE: Duration = Duration::from_millis(5);
 
-/// Runs until `shutdown`.
+/// Like [`run_with_peers`], without asking other masters.
+#[doc(hidden)]
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
-    cluster.in_each_led_term(&shutdown, |term| run_term(&cluster, term)).await;
+    run_with_peers(cluster, None, shutdown).await;
+}
+
+/// Runs until `shutdown`. The `peers` are asked which names clients may have cached.
+pub async fn run_with_peers(
+    cluster: Arc<MasterContext>,
+    peers: Option<Arc<Peers>>,
+    shutdown: CancellationToken,
+) {
+    cluster.in_each_led_term(&shutdown, |term| run_term(&cluster, peers.as_ref(), term)).await;
 }
 
 /// Runs the control loop for one leadership term, from the moment at which this leader knows which agents have a session
 /// with it.
-async fn run_term(cluster: &Arc<MasterContext>, term: u64) {
+async fn run_term(cluster: &Arc<MasterContext>, peers: Option<&Arc<Peers>>, term: u64) {
     cluster.conditions_known(term).await;
     let options = &cluster.options;
     let settings = ControlSettings { dns_ttl_seconds: options.zone.ttl, ..options.control };
@@ -49,8 +61,12 @@ async fn run_term(cluster: &Arc<MasterContext>, term: u64) {
     let mut control = ControlLoop::new(&cluster.state(), settings);
     let (mut pre_pulls, mut idle_decisions) = (JoinSet::new(), 0_u32);
     let mut usage = UsageFeed::default();
+    let mut name_inquiries = JoinSet::new();
     while take_applied(cluster, &mut entries, &mut control) {
         let state = cluster.state();
+        while let Some(Ok(found)) = name_inquiries.try_join_next() {
+            control.on_cached_names(&state, found);
+        }
         let _timed_out = tokio::time::timeout(HOLD_MAX, cluster.placement_holds.closed()).await;
         control.on_conditions(&conditions.borrow_and_update());
         control.on_ingress_backends(cluster.ingress_backends.load_full());
@@ -81,7 +97,18 @@ async fn run_term(cluster: &Arc<MasterContext>, term: u64) {
         let pause = match next {
             NextAction::Propose(commands) => {
                 idle_decisions = 0;
+                let leaving = cached_names::leaving_apps(&cluster.state(), &commands);
                 propose(cluster, commands, &mut control).await;
+                if let Some(peers) = peers
+                    && !leaving.is_empty()
+                {
+                    name_inquiries.spawn(cached_names::inquire(
+                        cluster.clone(),
+                        peers.clone(),
+                        cluster.state(),
+                        leaving,
+                    ));
+                }
                 continue;
             }
             NextAction::Wait(pause) if control.wants_usage() => pause.min(USAGE_INTERVAL),
@@ -96,6 +123,7 @@ async fn run_term(cluster: &Arc<MasterContext>, term: u64) {
             () = due => {}
             Ok(()) = conditions.changed() => {}
             Some(Ok((request, answer))) = pre_pulls.join_next() => control.on_pre_pull_answer(&request, answer),
+            Some(Ok(found)) = name_inquiries.join_next() => control.on_cached_names(&cluster.state(), found),
             applied = entries.recv() => match applied {
                 Ok(applied) => control.on_applied(&applied),
                 Err(RecvError::Lagged(_)) => control.on_missed(&cluster.state()),

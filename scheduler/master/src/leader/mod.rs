@@ -1,5 +1,6 @@
 //! The loops that do their work while this master leads.
 
+mod cached_names;
 pub mod control_driver;
 pub mod expiry_driver;
 pub mod front_door_driver;

@@ -85,6 +85,11 @@ impl ControlLoop {
         self.memory.ingress = backends;
     }
 
+    /// Records for how long clients may have cached the tasks that have left the names of apps.
+    pub fn on_cached_names(&mut self, state: &State, found: Vec<(AppId, super::CachedNames)>) {
+        self.memory.set_cached_names(state, found);
+    }
+
     /// Whether a best-effort run waits. Otherwise measurements make no difference.
     pub fn wants_usage(&self) -> bool {
         self.memory.waiting.has_waiting_best_effort()

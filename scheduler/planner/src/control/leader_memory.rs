@@ -15,6 +15,7 @@ use super::jobs::runs::RunQueue;
 use super::machines::failed_agents::FailedAgents;
 use super::tasks::lost_places::LostPlaces;
 use super::traffic::ingress_backends::IngressBackends;
+use super::traffic::kill_delay::CachedNames;
 use super::work_queue::WorkQueue;
 use crate::placement::{AgentIndex, FailedAgent, QueueReport, Reservation, TaskDemand};
 use crate::queue::{PlacementQueue, TurnResult};
@@ -40,6 +41,8 @@ pub struct LeaderMemory {
     pub(super) conditions: Arc<AgentConditions>,
     /// The backends that ingresses use.
     pub ingress: Arc<IngressBackends>,
+    /// What name servers have said of the apps whose tasks have lately left their names.
+    pub(super) cached_names: OrdMap<AppId, CachedNames>,
     /// The agents on which tasks have failed recently.
     failed_agents: FailedAgents,
     /// The ports by number and the resources that apps have lost for the moment.
@@ -100,6 +103,18 @@ impl LeaderMemory {
             self.conditions = conditions.clone();
         }
         has_changed
+    }
+
+    /// Records for how long clients may have cached the tasks that have left the names of apps. Forgets apps whose tasks have ended.
+    pub fn set_cached_names(&mut self, state: &State, found: Vec<(AppId, CachedNames)>) {
+        let is_awaited = |app: &AppId| state.unsettled_tasks(app).iter().any(|task| task.kill_delayed);
+        let before = std::mem::take(&mut self.cached_names);
+        self.cached_names = before.into_iter().filter(|(app, _)| is_awaited(app)).collect();
+
+        for (app, names) in found {
+            self.queue.mark_dirty(&app);
+            self.cached_names.insert(app, names);
+        }
     }
 
     /// Returns when the leadership term began, which is `now` at its first pass.

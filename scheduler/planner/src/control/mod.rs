@@ -54,6 +54,7 @@ pub use leader_memory::LeaderMemory;
 pub use tasks::kill_selection;
 use tasks::place_tasks::ReturnedAgents;
 pub use traffic::ingress_backends::IngressBackends;
+pub use traffic::kill_delay::CachedNames;
 
 /// Maximum number of tasks that one pass examines: the unsettled tasks of each app, and all tasks of an app of which some are
 /// chosen to end. It bounds the cost of a pass, also after an election, when every app is examined.
@@ -157,6 +158,7 @@ pub fn reconcile(
             term_began,
             conditions: &conditions,
             ingress: Some(&ingress),
+            cached_names: memory.cached_names.get(&app).copied(),
             returned: returned.as_ref(),
             successors: successors.get(&app).map(AsRef::as_ref),
             found_no_resources: !is_any_silent_or_disconnected

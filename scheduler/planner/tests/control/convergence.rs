@@ -181,6 +181,33 @@ fn tasks_that_clients_use_leave_dns_before_they_end() {
 }
 
 #[test]
+fn tasks_wait_only_for_the_answers_that_clients_have_got() {
+    // The delay of the app, how long answers are cached, and how long the task then waits.
+    for (own, cached_millis, waits) in
+        [(None, 0, 1_000), (None, 2_500, 3_500), (None, 60_000, 6_000), (Some(4), 0, 4_000)]
+    {
+        let (mut cluster, id) = settled(json!({"taskKillDelaySeconds": own}));
+        cluster.deploy(vec![web(json!({"taskKillDelaySeconds": own, "instances": 3}))]);
+        cluster.run(200);
+        let leaving =
+            |cluster: &TestCluster| cluster.state.tasks_of(&id).find(|task| task.kill_delayed).cloned();
+        let left_by = leaving(&cluster).expect("one task is surplus").condition_since;
+
+        let names = gantry_planner::control::CachedNames { left_by, cached_millis };
+        cluster.memory.set_cached_names(&cluster.state, vec![(id.clone(), names)]);
+        cluster.run(left_by.plus_millis(waits - 100).millis_since(cluster.now));
+        assert!(leaving(&cluster).is_some(), "{own:?} {cached_millis}");
+        cluster.run(200);
+        assert!(leaving(&cluster).is_none(), "{own:?} {cached_millis}");
+
+        // What was found out says nothing of a task that leaves later.
+        cluster.deploy(vec![web(json!({"taskKillDelaySeconds": own, "instances": 2}))]);
+        cluster.run(3_800);
+        assert!(leaving(&cluster).is_some(), "{own:?} {cached_millis}");
+    }
+}
+
+#[test]
 fn a_task_that_an_ingress_uses_ends_when_it_is_drained_or_after_half_a_minute() {
     let (mut cluster, id) = settled(json!({"taskKillDelaySeconds": 0}));
     let ip = |cluster: &TestCluster, task: &Task| cluster.state.agents[&task.agent].info.ip;

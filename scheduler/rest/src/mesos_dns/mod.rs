@@ -136,6 +136,7 @@ async fn handle(api: Arc<MesosDnsApi>, request: Request) -> Response {
         }));
     }
     let Some(zone) = api.names.current_zone() else { return refuse(NoAnswer::Leaderless) };
+    api.names.zone.asked().note_any();
     match *route {
         ["config"] => indented(&config(&api, &zone, &api.names.upstream.resolvers().await)),
         [kind @ ("hosts" | "services"), name] => {

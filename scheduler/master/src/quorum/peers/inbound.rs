@@ -145,6 +145,10 @@ impl Peers {
                 connection.writer.reply(&welcome, version).await?;
                 return self.send_load(since, connection).await;
             }
+            PeerRequest::DnsAnswers(index) => match self.own_dns_answers(index) {
+                Some(own) => PeerReply::DnsAnswers(own.answers, own.ttl_seconds),
+                None => PeerReply::TryAgain,
+            },
             PeerRequest::Disk => {
                 let (spaces, commit_time) = (self.cluster.disks.spaces(), self.commit_time());
                 let leadership = self.cluster.current_leadership();

@@ -10,6 +10,7 @@
 
 mod address_book;
 mod connection;
+pub(crate) mod dns_answers;
 mod inbound;
 mod join;
 mod known_addresses;

@@ -287,7 +287,7 @@ impl Peers {
         }
     }
 
-    async fn request(
+    pub(super) async fn request(
         &self,
         address: SocketAddr,
         to: Option<u64>,

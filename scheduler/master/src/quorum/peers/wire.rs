@@ -68,6 +68,8 @@ pub enum PeerRequest {
     Disk,
     /// Get the load history after this time, in chunks like a snapshot. Masters before 0.5 close the connection.
     Load(Timestamp),
+    /// Get [`PeerReply::DnsAnswers`] if the receiver has applied the log up to this index. Masters before 0.7 close the connection.
+    DnsAnswers(u64),
 }
 
 /// The identity of a member of the group.
@@ -108,6 +110,8 @@ pub enum PeerReply {
     Leaving,
     /// How the disk of this master is.
     Disk(DiskReport),
+    /// The answers of this master's name server that may still be cached, and for how many seconds they may be.
+    DnsAnswers(dns::RecentAnswers, u32),
 }
 
 /// What a master has measured of the disk with its data, what time it is if it leads, and otherwise whether it reaches the

@@ -16,6 +16,7 @@ use super::successors::AppSuccessors;
 use crate::control::ControlSettings;
 use crate::control::tasks::place_tasks::ReturnedAgents;
 use crate::control::traffic::ingress_backends::IngressBackends;
+use crate::control::traffic::kill_delay::CachedNames;
 
 /// One app, as one pass of the control loop sees it.
 pub struct AppView<'a> {
@@ -39,6 +40,8 @@ pub struct AppView<'a> {
     pub conditions: &'a AgentConditions,
     /// The backends that ingresses use.
     pub ingress: Option<&'a IngressBackends>,
+    /// For how long clients may have cached the tasks that have left the names of the app, if that is known.
+    pub cached_names: Option<CachedNames>,
     /// The agents that are back while others still look for the leader.
     pub returned: Option<&'a ReturnedAgents<'a>>,
     /// The successors that old tasks of the app wait for, or have waited for.
@@ -120,6 +123,7 @@ impl<'a> AppView<'a> {
             term_began: Timestamp::default(),
             conditions: &NO_CONDITIONS,
             ingress: None,
+            cached_names: None,
             returned: None,
             successors: None,
             found_no_resources: false,
@@ -150,6 +154,7 @@ impl<'a> AppView<'a> {
             term_began: Timestamp::default(),
             conditions: &NO_CONDITIONS,
             ingress: None,
+            cached_names: None,
             returned: None,
             successors: None,
             found_no_resources: false,

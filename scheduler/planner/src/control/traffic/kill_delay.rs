@@ -2,12 +2,15 @@
 //! they leave the routing table and the DNS names that they share with others, and their agents are told when the answers that
 //! clients have cached are too old to be used, and no ingress has traffic for them any more.
 //!
+//! That is one TTL and a second, unless the leader learns that the last answers are older ([`CachedNames`]).
+//!
 //! A task ends at once if it is not ready, if a user has named it, or if its app is removed. If no ready task would be left,
 //! all end at once: with the delay, clients would find none for longer.
 
 use std::collections::HashSet;
 
 use base::ids::TaskId;
+use base::time::Timestamp;
 use spec::app::App;
 use state::{KillReason, Task};
 
@@ -20,11 +23,35 @@ const DRAIN_MILLIS_MAX: u64 = 30_000;
 /// Time between two looks at a task that only waits for that traffic.
 const DRAIN_CHECK_MILLIS: u64 = 100;
 
-/// Returns the delay for the tasks of an app. By default it is one TTL, and a second for masters whose DNS is
-/// a little behind and for requests that have just begun.
+/// Time after the last answer has expired, for requests that have just begun and for tables that are a little behind.
+const MARGIN_MILLIS: u64 = 1_000;
+
+/// What all who answer for the names of an app have said, once some of its tasks had left these names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CachedNames {
+    /// It concerns the tasks that had left by this time.
+    pub left_by: Timestamp,
+    /// For how long after that a client may use an answer with one of them.
+    pub cached_millis: u64,
+}
+
+/// Returns the longest delay for the tasks of an app.
 fn delay_millis(app: &App, settings: &ControlSettings) -> u64 {
-    let seconds = app.task_kill_delay_seconds.unwrap_or(settings.dns_ttl_seconds.saturating_add(1));
-    u64::from(seconds) * 1000
+    match app.task_kill_delay_seconds {
+        Some(seconds) => u64::from(seconds) * 1000,
+        None => u64::from(settings.dns_ttl_seconds) * 1000 + MARGIN_MILLIS,
+    }
+}
+
+/// Returns when the delay of a task is over. One that the app has set is never shortened: it may have other clients in mind.
+fn end_of_delay(view: &AppView<'_>, app: &App, task: &Task) -> Timestamp {
+    let longest = view.on_current_clock(task.condition_since).plus_millis(delay_millis(app, view.settings));
+    match view.cached_names {
+        Some(names) if app.task_kill_delay_seconds.is_none() && task.condition_since <= names.left_by => {
+            longest.min(view.on_current_clock(names.left_by).plus_millis(names.cached_millis + MARGIN_MILLIS))
+        }
+        _ => longest,
+    }
 }
 
 fn has_traffic(view: &AppView<'_>, task: &Task) -> bool {
@@ -62,11 +89,11 @@ pub(in crate::control) fn delay_kills(view: &AppView<'_>, actions: &mut AppActio
 /// Ends the tasks whose delay is over, and sets the time at which the next one is. A drained agent has to be empty at
 /// its deadline, whatever the delay.
 fn end_due(view: &AppView<'_>, actions: &mut AppActions) {
-    let delay = view.entry.filter(|_| !view.is_ending()).map(|entry| delay_millis(&entry.app, view.settings));
+    let staying = if view.is_ending() { None } else { view.entry };
     for task in view.unsettled.iter().filter(|task| task.kill_delayed) {
         let since = view.on_current_clock(task.condition_since);
-        let mut due = since.plus_millis(delay.unwrap_or(0));
-        if due <= view.now && delay.is_some() && has_traffic(view, task) {
+        let mut due = staying.map_or(since, |entry| end_of_delay(view, &entry.app, task));
+        if due <= view.now && staying.is_some() && has_traffic(view, task) {
             due = since.plus_millis(DRAIN_MILLIS_MAX).min(view.now.plus_millis(DRAIN_CHECK_MILLIS));
         }
         let due = migrate::deadline(view, task).map_or(due, |deadline| due.min(deadline));

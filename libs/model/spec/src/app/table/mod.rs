@@ -218,7 +218,7 @@ app_fields! {
         after "restart.attempts", extension Run;
     // Our field of `unreachableStrategy`, which is `None` if it contains only this. 0 is the same as none.
     also stop_after_seconds: Option<u32> = stop_after;
-    /// Time from leaving DNS to SIGTERM; a second more than names may be cached without it.
+    /// Time from leaving DNS to SIGTERM; without it, a second more than clients may have cached the task.
     39 task_kill_delay_seconds "taskKillDelaySeconds": optional u32, read count, stored plain,
         shown One(Integer), after "taskKillGracePeriodSeconds", extension Rollout;
     /// Time from SIGTERM to SIGKILL; 3 without it.
