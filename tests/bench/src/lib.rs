@@ -21,6 +21,7 @@ mod servers;
 mod shares;
 mod spread;
 mod transfer;
+mod waits;
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -70,6 +71,8 @@ pub enum BenchCommand {
     BadRelease(bad_release::BadReleaseArgs),
     /// The time of `compose up` beside Docker Compose.
     Compose(containers::compose::ComposeArgs),
+    /// What everyday commands take beyond their watch, and what that time goes to.
+    Waits(waits::WaitsArgs),
     /// Simulated tasks that fail at a constant rate: each must be replaced, and neither memory nor disk may
     /// grow.
     Churn(million::churn::ChurnArgs),
@@ -133,6 +136,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Processes(options) => measure(jobs::processes::run(options)),
         BenchCommand::Guard(options) => guard::run(options).map(Termination::report),
         BenchCommand::Compose(options) => containers::compose::run(options),
+        BenchCommand::Waits(options) => waits::run(options),
         BenchCommand::BadRelease(options) => bad_release::run(options),
         BenchCommand::Recovery(options) => recovery::run(options),
         BenchCommand::Launch(options) => launch::run(options),

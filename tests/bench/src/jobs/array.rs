@@ -89,8 +89,13 @@ pub async fn run(options: &ArrayBenchArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns a Python that has HyperQueue.
+pub(crate) fn hyperqueue_python() -> anyhow::Result<std::path::PathBuf> {
+    interpreter_of(&HYPERQUEUE)
+}
+
 fn hyperqueue_rate(dir: &std::path::Path, tasks: u32, parallel: u32) -> anyhow::Result<f64> {
-    let mut command = Command::new(interpreter_of(&HYPERQUEUE)?);
+    let mut command = Command::new(hyperqueue_python()?);
     command.args(["-c", include_str!("hyperqueue.py")]).arg(dir.join("hq")).arg(PROGRAM);
     let output = command.args([tasks.to_string(), parallel.to_string()]).current_dir(dir).output()?;
     ensure!(output.status.success(), "HyperQueue has failed: {}", String::from_utf8_lossy(&output.stderr));
