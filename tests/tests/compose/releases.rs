@@ -91,8 +91,13 @@ fn a_rollback_restores_images_and_files_but_undoes_neither_writes_nor_a_rotation
         ci.write(&[("compose.yaml", &SHOP.replace("port: 80}", "port: 80, basicAuth: {secret: key}}"))])?;
         ci.refuse("compose -p shop-pr-1 up", "shop-pr-1/key has a newer value")?;
         ci.write(&[("code", "code2 "), ("conf", "conf2 "), ("key", "leaked"), ("compose.yaml", &larger)])?;
-        ci.refuse("compose -p shop-pr-1 up --build", "--keep-cluster shop-pr-1/key")?;
-        ci.run("compose -p shop-pr-1 up --keep-cluster shop-pr-1/key")?;
+        let said = failing(&mut ci.command("compose -p shop-pr-1 up --build")?)?;
+        assert!(said.contains("--keep-cluster shop-pr-1/key") && !said.contains("building"), "{said}");
+        ci.write(&[("compose.yaml", &format!("{larger}\n  other: {{image: missing.invalid/none}}"))])?;
+        let said = failing(&mut ci.command("compose -p shop-pr-1 up --build --keep-cluster shop-pr-1/key")?)?;
+        assert!(said.contains("its image is not available") && !said.contains("building"), "{said}");
+        ci.write(&[("compose.yaml", &larger)])?;
+        ci.run("compose -p shop-pr-1 up --build --keep-cluster shop-pr-1/key")?;
         ci.run("exec /shop-pr-1/web -- cp /code /data/row")?;
         let contents = "exec /shop-pr-1/web -- cat /code /conf /data/row /run/secrets/key";
         assert_eq!(ci.run(contents)?, "code2 conf2 code2 fresh");

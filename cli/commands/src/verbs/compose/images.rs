@@ -75,12 +75,14 @@ impl Age {
     }
 }
 
-/// Builds and pulls the images, pins them, and gives the apps their anonymous volumes. No app changes yet.
+/// Builds and pulls the images, pins them, and gives the apps their anonymous volumes. No app changes yet. Nothing is built unless
+/// `before_builds` succeeds.
 pub async fn prepare(
     master: &MasterClient,
     project: &Project,
     translation: &mut Translation,
     options: &UpArgs,
+    before_builds: impl AsyncFnOnce(&Translation) -> anyhow::Result<()>,
 ) -> anyhow::Result<Images> {
     let list: ImageList = master.get(PATH).await?;
     let group = GroupId::parse(&format!("{}/service", group_id(&project.name)))?;
@@ -96,16 +98,6 @@ pub async fn prepare(
             super::notes::note(&format!("{} is not built again without --build", build.image));
         }
     }
-    if options.plan {
-        built
-            .iter()
-            .for_each(|image| terminal::print_error(&format!("note: {image} would be built and pushed")));
-    } else {
-        for build in merged(wanted) {
-            build_image(&build, project).await?;
-        }
-    }
-
     let find = async |(service, app): (&String, &AppDefinition)| {
         let name = app.image();
         let is_own = translation.local_images.contains(name);
@@ -125,8 +117,24 @@ pub async fn prepare(
         };
         anyhow::Ok((service.clone(), origin))
     };
-    let origins: BTreeMap<String, Origin> =
-        stream::iter(&translation.apps).map(find).buffered(LOOKUPS_MAX).try_collect().await?;
+    let find_all = async |is_built: bool| {
+        let apps = translation.apps.iter().filter(|(_, app)| built.contains(app.image()) == is_built);
+        stream::iter(apps).map(&find).buffered(LOOKUPS_MAX).try_collect::<BTreeMap<String, Origin>>().await
+    };
+
+    // An image that cannot be pulled refuses the release, so these come before the builds.
+    let mut origins = find_all(false).await?;
+    if options.plan {
+        built
+            .iter()
+            .for_each(|image| terminal::print_error(&format!("note: {image} would be built and pushed")));
+    } else if !wanted.is_empty() {
+        before_builds(translation).await?;
+        for build in merged(wanted) {
+            build_image(&build, project).await?;
+        }
+    }
+    origins.extend(find_all(true).await?);
 
     let stays = |build: &&ImageBuild| {
         let mut users =
@@ -410,7 +418,6 @@ async fn needs_build(master: &MasterClient, build: &ImageBuild, pushed: Option<&
     }
 }
 
-/// Builds an image. Docker's output goes to standard error, since standard output has the result of the deployment.
 /// Joins the builds that differ only in the names of their images.
 fn merged<'a>(builds: impl IntoIterator<Item = &'a ImageBuild>) -> Vec<ImageBuild> {
     let is_tag = |arg: &&String| arg.starts_with("--tag=");
@@ -431,6 +438,7 @@ fn merged<'a>(builds: impl IntoIterator<Item = &'a ImageBuild>) -> Vec<ImageBuil
     merged
 }
 
+/// Builds an image. Docker's output goes to standard error, since standard output has the result of the deployment.
 async fn build_image(build: &ImageBuild, project: &Project) -> anyhow::Result<()> {
     terminal::print_error(&format!("building {}", build.image));
     let mut docker = Command::new("docker");

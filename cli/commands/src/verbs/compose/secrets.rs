@@ -56,8 +56,22 @@ pub fn read_all(translation: &Translation, args: &DataArgs) -> anyhow::Result<Ve
     Ok(secrets)
 }
 
+/// Fails if the plan shows that the secrets to be `sent` would replace a value without the user having asked for it.
+pub fn refuse_unasked(
+    translation: &Translation,
+    sent: &[ReleasedSecret],
+    plan: &api::ReleasePlan,
+    guards_files: bool,
+) -> anyhow::Result<()> {
+    refuse_outdated(&plan.effects.outdated_secrets)?;
+    if guards_files {
+        refuse_changed_files(translation, sent, &plan.effects.changed_secrets)?;
+    }
+    Ok(())
+}
+
 /// Fails if the cluster has newer values.
-pub fn refuse_outdated(names: &[String]) -> anyhow::Result<()> {
+fn refuse_outdated(names: &[String]) -> anyhow::Result<()> {
     let error = |name: &String| {
         format!(
             "the secret {name} has a newer value than yours. To deploy with that one, add `--keep-cluster {name}`; to replace \
@@ -68,18 +82,14 @@ pub fn refuse_outdated(names: &[String]) -> anyhow::Result<()> {
 }
 
 /// Fails if a local file would replace a value unasked. In a project that a team shares, that may be a key for development.
-pub fn refuse_changed_files(
-    release: &super::releases::PreparedRelease,
+fn refuse_changed_files(
+    translation: &Translation,
+    sent: &[ReleasedSecret],
     changed: &[String],
 ) -> anyhow::Result<()> {
-    let sent = release
-        .parts
-        .secrets
-        .iter()
-        .flatten()
-        .filter(|secret| !secret.force && changed.contains(&secret.name));
+    let sent = sent.iter().filter(|secret| !secret.force && changed.contains(&secret.name));
     let errors = Vec::from_iter(sent.filter_map(|ReleasedSecret { name, .. }| {
-        let SecretOrigin::File(path) = release.translation.secrets.get(name)? else { return None };
+        let SecretOrigin::File(path) = translation.secrets.get(name)? else { return None };
         Some(format!(
             "{} differs from the secret {name}. To deploy with the cluster's value, add `--keep-cluster {name}`; to replace it, \
              add `--keep-local {name}`",

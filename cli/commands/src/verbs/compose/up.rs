@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use api::{ReleaseDocument, ReleaseEffects, ReleaseList, ReleasePlan};
+use api::{ReleaseDocument, ReleaseEffects, ReleaseList, ReleasePlan, ReleasedSecret};
 use base::time::Timestamp;
-use client::MasterClient;
+use client::{MasterClient, Method};
 use compose::Project;
 use compose::translate::Translation;
 use compose::translate::definition::AppDefinition;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::deployed::{DeployedProject, id_of, service_of};
 use super::releases::{self, PreparedRelease};
@@ -139,7 +139,7 @@ pub(super) async fn prepare(
         volumes::plan(master, &project, &up.known.deployed, &mut draft.translation, &args.data, args.plan)
             .await?;
     let files = std::mem::take(&mut draft.files);
-    let is_protected = up.known.releases.protected.is_some();
+    let guards_secret_files = up.guards_secret_files();
     let mut release = up.assemble(draft, &images).await?;
 
     let planned = if args.is_for_run && args.no_deps {
@@ -147,7 +147,7 @@ pub(super) async fn prepare(
         warn_of_other_builds(&release);
         Value::Null
     } else {
-        plan_and_ask(master, &release, args, project.has_stored_variables || is_protected).await?
+        plan_and_ask(master, &release, args, guards_secret_files).await?
     };
 
     if !args.plan {
@@ -185,18 +185,27 @@ struct Up<'a> {
 }
 
 async fn read(master: &MasterClient, project: &Project, args: &UpArgs) -> anyhow::Result<Known> {
-    require_0_5(master, "Compose projects from this version of clusterctl").await?;
-    let deployed = DeployedProject::read(master, &project.name).await?;
-    let releases = crate::changing::releases::read(master, &deployed.group).await?;
+    // Over SSH each request in a row costs a round trip.
+    let group = compose::translate::group_id(&project.name);
+    let (supported, deployed, releases, ca, volumes, secrets) = tokio::join!(
+        require_0_5(master, "Compose projects from this version of clusterctl"),
+        DeployedProject::read(master, &project.name),
+        crate::changing::releases::read(master, &group),
+        master.get_optional::<Value>("/v1/ca"),
+        volumes::names(master, &group),
+        super::deployed::secrets(master),
+    );
+    supported?;
+    let (deployed, releases) = (deployed?, releases?);
     check::require_current_agents(master, &deployed.services).await?;
     if !args.is_for_run {
         releases::check_checkout(project, args, &releases).await?;
     }
 
     // A token of one group may not be allowed to ask, but only a cluster with a CA has tokens.
-    let stores_secrets = !matches!(master.get_optional::<Value>("/v1/ca").await, Ok(None));
-    let volumes = volumes::names(master, &deployed.group).await?;
-    let secrets = super::deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name).collect();
+    let stores_secrets = !matches!(ca, Ok(None));
+    let volumes = volumes?;
+    let secrets = secrets?.secrets.into_iter().map(|it| it.name).collect();
     Ok(Known { deployed, releases, stores_secrets, secrets, volumes })
 }
 
@@ -246,10 +255,43 @@ impl Up<'_> {
         check::check(self.master, self.project, &draft.translation, &orphans, self.args).await
     }
 
+    fn guards_secret_files(&self) -> bool {
+        self.project.has_stored_variables || self.known.releases.protected.is_some()
+    }
+
+    fn read_secrets(&self, translation: &Translation) -> anyhow::Result<Vec<ReleasedSecret>> {
+        let mut secrets = secrets::read_all(translation, &self.args.data)?;
+        if self.args.is_for_run {
+            // A command is no release, so it changes no value that the services have.
+            secrets.retain(|secret| !self.known.secrets.contains(&secret.name));
+        }
+        Ok(secrets)
+    }
+
+    /// Refuses what would lose data or secrets, before builds take their time. An image can add volumes, so the plan of the whole release
+    /// has the last word. That also reports whatever keeps the masters from answering here.
+    async fn check_before_builds(&self, translation: &Translation) -> anyhow::Result<()> {
+        volumes::check(self.master, self.project, &self.known.deployed, translation, &self.args.data).await?;
+
+        let secrets = self.read_secrets(translation)?;
+        let replaces_any = secrets.iter().any(|secret| self.known.secrets.contains(&secret.name));
+        if !replaces_any || !self.known.releases.takes_releases {
+            return Ok(());
+        }
+
+        let document =
+            json!(ReleaseDocument { secrets: Some(secrets.clone()), ..ReleaseDocument::default() });
+        let path = format!("/v1/release?{QUERY}&dryRun=true");
+        let Ok(plan) = self.master.call(Method::PUT, &path, Some(&document)).await else { return Ok(()) };
+        secrets::refuse_unasked(translation, &secrets, &plan, self.guards_secret_files())
+    }
+
     /// Builds and pins the images. They may add mounts, which are then checked too.
     async fn build(&self, draft: &mut Draft) -> anyhow::Result<images::Images> {
         let checked = draft.translation.apps.clone();
-        let images = images::prepare(self.master, self.project, &mut draft.translation, self.args).await?;
+        let check = async |translation: &Translation| self.check_before_builds(translation).await;
+        let images =
+            images::prepare(self.master, self.project, &mut draft.translation, self.args, check).await?;
 
         let mut apps = draft.translation.apps.values().zip(checked.values());
         if apps.any(|(now, before)| {
@@ -262,12 +304,8 @@ impl Up<'_> {
 
     /// Reads the secrets and uploads the images, which get their names only with the release.
     async fn assemble(self, draft: Draft, images: &images::Images) -> anyhow::Result<PreparedRelease> {
+        let secrets = self.read_secrets(&draft.translation)?;
         let Self { master, project, args, known } = self;
-        let mut secrets = secrets::read_all(&draft.translation, &args.data)?;
-        if args.is_for_run {
-            // A command is no release, so it changes no value that the services have.
-            secrets.retain(|secret| !known.secrets.contains(&secret.name));
-        }
 
         releases::begin(master, &known.deployed.group, args).await?;
         let selected = Vec::from_iter(draft.selected);
@@ -301,10 +339,8 @@ async fn plan_and_ask(
     let planned = plan::despite_protection(master, args.plan, async || release.plan(master).await).await?;
     let plan: ReleasePlan = parse(&planned)?;
 
-    secrets::refuse_outdated(&plan.effects.outdated_secrets)?;
-    if guards_secret_files {
-        secrets::refuse_changed_files(release, &plan.effects.changed_secrets)?;
-    }
+    let sent = release.parts.secrets.as_deref().unwrap_or_default();
+    secrets::refuse_unasked(&release.translation, sent, &plan, guards_secret_files)?;
     let replaced = Vec::from_iter(plan.plan.apps.iter().filter(|app| app.replaced > 0).map(|app| &*app.app));
     volumes::refuse_changed_files(master, &release.deployed, &release.translation, &replaced, &args.data)
         .await?;

@@ -17,7 +17,7 @@ use base::cold::{ColdCollect, ColdSort};
 use client::{MasterClient, Method};
 use compose::Project;
 use compose::translate::definition::{AppDefinition, Files, SharedMount};
-use compose::translate::{LocalPath, PROJECT_LABEL, Translation, nested_volume};
+use compose::translate::{KeptFolder, LocalPath, PROJECT_LABEL, Translation, nested_volume};
 use serde_json::Value;
 use transfer::TransferBody;
 
@@ -102,40 +102,24 @@ pub async fn plan(
 ) -> anyhow::Result<DataPlan> {
     let existing = existing(master, &deployed.group).await?;
     host_paths::locate(master, deployed, translation).await?;
-    let mut errors = task_copies::unsaved(master, deployed, translation, args).await?;
-    let before: Vec<&Value> =
-        deployed.services.iter().filter_map(|app| app["sharedVolumes"].as_array()).flatten().collect();
-    for (name, part) in
-        before.iter().filter_map(|mount| mount["name"].as_str().zip(mount["subPath"].as_str()))
-    {
-        if let Some(older) = existing.get(&nested_volume(name, part)) {
-            errors.push(format!(
-                "{part} in {name} is in use, and {0} has earlier data of the same folder: back that up, and then `clusterctl volumes \
-                 remove {0}`",
-                older.owner
-            ));
-        }
-    }
+    let comparison = Comparison { master, project, deployed, translation, args, existing: &existing };
+    let (folders, mut errors) = comparison.run(only_plans).await?;
     let taken_over = offer_take_over(translation, &existing, args, only_plans, &mut errors).await?;
-    let mut folders = Vec::new();
-    // Inner folders come first: once an outer volume exists, they would count as parts of it.
-    let mut kept =
-        Vec::from_iter(translation.storage.folders.iter().filter(|(name, _)| is_mounted(translation, name)));
-    kept.cold_sort_by(|(_, one), (_, other)| other.path.cmp(&one.path));
-    for (name, folder) in kept {
+
+    for (name, folder) in mounted_folders(translation) {
         if folder.found == LocalPath::Absent && name.starts_with("dir.") {
             note(&format!(
                 "what is written to {} stays in the cluster: `clusterctl volumes backup {}/{name} {name}.tar --live` fetches it",
                 folder.shown, deployed.group
             ));
         }
-        let seed =
-            before.iter().filter(|mount| mount["name"] == **name).find_map(|mount| mount["tree"].as_str());
-        let update = FolderUpdate::plan(master, project, name, folder, existing.get(name), seed, args).await;
-        let update = update.with_context(|| format!("cannot compare {} with the cluster", folder.shown))?;
-        errors.extend(update.obstacles(project, only_plans).await);
-        update.summary().filter(|_| only_plans).inspect(|summary| note(&format!("would copy {summary}")));
-        folders.push(update);
+    }
+    folders.iter().for_each(FolderUpdate::note_unreadable);
+    if only_plans {
+        folders
+            .iter()
+            .filter_map(FolderUpdate::summary)
+            .for_each(|summary| note(&format!("would copy {summary}")));
     }
     if !errors.is_empty() {
         return Err(local::refusal(&errors, &[]));
@@ -150,6 +134,79 @@ pub async fn plan(
     }
     note_ties(translation);
     Ok(DataPlan { taken_over, folders })
+}
+
+/// Fails if a release would lose what containers have written. Asks and prints nothing.
+pub async fn check(
+    master: &MasterClient,
+    project: &Project,
+    deployed: &DeployedProject,
+    translation: &Translation,
+    args: &DataArgs,
+) -> anyhow::Result<()> {
+    if deployed.services.is_empty() {
+        return Ok(());
+    }
+    let existing = existing(master, &deployed.group).await?;
+    let comparison = Comparison { master, project, deployed, translation, args, existing: &existing };
+    let (_, errors) = comparison.run(false).await?;
+    if errors.is_empty() { Ok(()) } else { Err(local::refusal(&errors, &[])) }
+}
+
+/// Compares the folders of a checkout with the data that the cluster has.
+struct Comparison<'a> {
+    master: &'a MasterClient,
+    project: &'a Project,
+    deployed: &'a DeployedProject,
+    translation: &'a Translation,
+    args: &'a DataArgs,
+    existing: &'a BTreeMap<String, VolumeInfo>,
+}
+
+impl Comparison<'_> {
+    /// Returns what each folder needs, and what keeps the release from being sent.
+    async fn run(&self, only_plans: bool) -> anyhow::Result<(Vec<FolderUpdate>, Vec<String>)> {
+        let Self { master, project, deployed, translation, args, existing } = *self;
+        let mut errors = task_copies::unsaved(master, deployed, translation, args).await?;
+
+        let before: Vec<&Value> =
+            deployed.services.iter().filter_map(|app| app["sharedVolumes"].as_array()).flatten().collect();
+        for (name, part) in
+            before.iter().filter_map(|mount| mount["name"].as_str().zip(mount["subPath"].as_str()))
+        {
+            if let Some(older) = existing.get(&nested_volume(name, part)) {
+                errors.push(format!(
+                    "{part} in {name} is in use, and {0} has earlier data of the same folder: back that up, and then `clusterctl \
+                     volumes remove {0}`",
+                    older.owner
+                ));
+            }
+        }
+
+        let mut folders = Vec::new();
+        for (name, folder) in mounted_folders(translation) {
+            let seed = before
+                .iter()
+                .filter(|mount| mount["name"] == **name)
+                .find_map(|mount| mount["tree"].as_str());
+            let update =
+                FolderUpdate::plan(master, project, name, folder, existing.get(name), seed, args).await;
+            let update =
+                update.with_context(|| format!("cannot compare {} with the cluster", folder.shown))?;
+            errors.extend(update.obstacles(project, only_plans).await);
+            folders.push(update);
+        }
+        Ok((folders, errors))
+    }
+}
+
+/// Returns the folders that the selected services mount. Inner ones come first: once an outer volume exists, they would count as parts
+/// of it.
+fn mounted_folders(translation: &Translation) -> Vec<(&String, &KeptFolder)> {
+    let mut kept =
+        Vec::from_iter(translation.storage.folders.iter().filter(|(name, _)| is_mounted(translation, name)));
+    kept.cold_sort_by(|(_, one), (_, other)| other.path.cmp(&one.path));
+    kept
 }
 
 /// Whether one of the selected services mounts a volume.

@@ -87,12 +87,6 @@ impl FolderUpdate {
             update.record = SyncRecord::of_copy(&update.local);
             return Ok(update);
         };
-        if !update.is_readable {
-            super::note(&format!(
-                "edits of the files in {} that you may not read are not sent",
-                folder.shown
-            ));
-        }
         let chosen = |path: &Path| choice(args, &folder.path.join(path));
         let paths = update.record.edited(&update.local, chosen);
         let question = edits::encode(&paths)?;
@@ -196,6 +190,16 @@ impl FolderUpdate {
                 || real.starts_with(&source) && mount.source.starts_with(&project.directory)
         };
         docker::writer_of(shown, overlaps).await
+    }
+
+    /// Says if edits may be left out.
+    pub fn note_unreadable(&self) {
+        if !self.is_readable && !self.is_first_copy() {
+            super::note(&format!(
+                "edits of the files in {} that you may not read are not sent",
+                self.folder.shown
+            ));
+        }
     }
 
     /// Says what is sent, if anything.
