@@ -54,3 +54,4 @@ mod submitters;
 mod test_setup;
 mod volume_copies;
 mod volumes;
+mod waits;

@@ -128,6 +128,23 @@ fn off_a_terminal_a_deployment_prints_a_line_for_each_change() {
 }
 
 #[test]
+fn on_a_terminal_the_address_of_an_app_is_shown_while_it_is_still_watched() {
+    let [http, https] = [(); 2].map(|()| harness::free_address().unwrap().to_string());
+    let cluster = CliCluster::with(&["--ingress-http", &http, "--ingress-https", &https]);
+    let app = r#"{"id":"/t/web","cmd":"exec python3 -m http.server $PORT","cpus":0.01,"mem":64,
+        "routes":[{"host":"early.localhost"}],"upgradeStrategy":{"minHealthySeconds":3600}}"#;
+    let file = cluster.dir.path().join("web.json");
+    std::fs::write(&file, app).unwrap();
+
+    let (mut screen, mut child) =
+        start_on_terminal_of(200, cluster.command(&["deploy", file.to_str().unwrap()]));
+    read_until(&mut screen, "serves at http://early.localhost");
+    assert_eq!(child.try_wait().unwrap(), None);
+    child.kill().unwrap();
+    child.wait().unwrap();
+}
+
+#[test]
 fn on_a_terminal_an_apply_asks_first() {
     let cluster = CliCluster::new();
     let folder = cluster.dir.path().join("folder");

@@ -53,8 +53,14 @@ pub(crate) const HTTP_WRITE_SECONDS_MAX: u64 = 60;
 /// whole state in memory. The connection is closed after it.
 pub(crate) const RESPONSE_SECONDS_MAX: u64 = 600;
 
-/// Seconds for which one request waits for the outcome of a change. 422 beyond.
+/// Seconds for which one request waits for the outcome of a change or of a run. 422 beyond.
 pub(crate) const OUTCOME_WAIT_SECONDS_MAX: u32 = 86_400;
+
+/// Such requests that wait at one master. 503 beyond.
+pub(crate) const OUTCOME_WAITS_MAX: usize = 4096;
+
+/// The limit above, for one client address.
+pub(crate) const OUTCOME_WAITS_PER_ADDRESS_MAX: usize = 2048;
 
 /// Event streams of a master. Every event is sent to each. 503 beyond.
 pub(crate) const EVENT_STREAMS_MAX: usize = 1024;

@@ -3,6 +3,7 @@
 // Output goes through `crate::output::terminal`, which escapes control characters in texts of the cluster.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod answer_lines;
 pub mod apps;
 pub mod backups;
 pub mod cluster;

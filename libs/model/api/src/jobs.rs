@@ -319,6 +319,14 @@ described_objects! {
         pub standing: Option<StandingInfo>,
     }
 
+    /// A run, for a client that waits for it.
+    pub struct RunOutcome {
+        pub run: RunDetails,
+        /// Why it waits for an agent, if it does.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub waiting: Option<QueuedRun>,
+    }
+
     /// A master, as Metronome describes itself.
     pub struct JobsInfo {
         pub version: String,

@@ -61,6 +61,9 @@ described_objects! {
         pub healthy: Option<u32>,
         /// The tasks that serve by the current definition.
         pub up_to_date: u32,
+        /// The addresses of its routes, from when such a task serves until the watch is over.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub urls: Vec<String>,
         /// What it waits for, and what a person has to do.
         pub waits_for: Option<String>,
         /// Whether that is more than the usual steps of a start.

@@ -231,6 +231,7 @@ mod tests {
         ("/v1/jobs/shop.web/runs", View, Deploy, APP, APP),
         ("/v1/jobs/shop.web/runs/1", View, Deploy, APP, APP),
         ("/v1/jobs/shop.web/runs/1/actions/stop", View, Deploy, APP, APP),
+        ("/v1/jobs/shop.web/runs/1/outcome", View, Deploy, APP, APP),
         ("/v1/jobs/shop.web/runs/1/results", View, Deploy, APP, APP),
         ("/v1/jobs/shop.web/results", View, Deploy, APP, APP),
         ("/v1/jobs/shop.web/runs/1/actions/interrupt", View, Deploy, APP, APP),

@@ -28,8 +28,8 @@ use transfer::limits::SMALL_BODY_BYTES_MAX;
 use crate::limits::{
     EVENT_STREAMS_MAX, EVENT_STREAMS_PER_ADDRESS_MAX, EXEC_SESSIONS_MAX, LARGE_BODIES_MAX,
     LARGE_BODIES_PER_ADDRESS_MAX, LARGE_RESPONSES_MAX, LARGE_RESPONSES_PER_ADDRESS_MAX,
-    LOG_STREAMS_PER_ADDRESS_MAX, TRANSFERS_MAX, TRANSFERS_PER_ADDRESS_MAX, UNREAD_BYTES_MAX,
-    UNREAD_PER_ADDRESS_BYTES_MAX,
+    LOG_STREAMS_PER_ADDRESS_MAX, OUTCOME_WAITS_MAX, OUTCOME_WAITS_PER_ADDRESS_MAX, TRANSFERS_MAX,
+    TRANSFERS_PER_ADDRESS_MAX, UNREAD_BYTES_MAX, UNREAD_PER_ADDRESS_BYTES_MAX,
 };
 use crate::requests::cost::Cost;
 use crate::requests::request::{ApiRequest, FORWARDED_FOR, MARATHON_VIA};
@@ -47,6 +47,7 @@ pub(crate) struct ClientLimits {
     events: Arc<Limiter>,
     logs: Arc<Limiter>,
     log_searches: Arc<Limiter>,
+    outcomes: Arc<Limiter>,
     execs: Arc<Limiter>,
     transfers: Arc<Limiter>,
     responses: Arc<Limiter>,
@@ -72,6 +73,7 @@ impl Default for ClientLimits {
             events: limiter(EVENT_STREAMS_MAX, EVENT_STREAMS_PER_ADDRESS_MAX),
             logs: limiter(LOG_STREAMS_MAX, LOG_STREAMS_PER_ADDRESS_MAX),
             log_searches: Limiter::new(LOG_SEARCHES),
+            outcomes: limiter(OUTCOME_WAITS_MAX, OUTCOME_WAITS_PER_ADDRESS_MAX),
             execs: limiter(EXEC_SESSIONS_MAX, EXEC_SESSIONS_PER_ADDRESS_MAX),
             transfers: limiter(TRANSFERS_MAX, TRANSFERS_PER_ADDRESS_MAX),
             responses: limiter(LARGE_RESPONSES_MAX, LARGE_RESPONSES_PER_ADDRESS_MAX),
@@ -87,6 +89,7 @@ impl ClientLimits {
         let (limiter, what) = match request.cost {
             Cost::EventStream => (&self.events, "event streams"),
             Cost::LogStream => (&self.logs, "logs"),
+            Cost::Outcome => (&self.outcomes, "waits for outcomes"),
             Cost::Transfer => (&self.transfers, "uploads and downloads"),
             _ => return Ok(None),
         };

@@ -3,7 +3,7 @@
 //!
 //! Unlike Metronome's, runs are found after their end. With `extensions=true` jobs and runs have fields of ours.
 
-use api::{JobPlan, JobQueue, JobsInfo, QueuedRun, RunDetails, RunParameters};
+use api::{JobPlan, JobQueue, JobsInfo, QueuedRun, RunDetails, RunParameters, StandingInfo};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use base::ids::{JobId, Owner, RunId};
@@ -111,15 +111,25 @@ pub(crate) async fn remove_schedule(
 /// `GET /v1/jobs/{job}/runs/{run}`.
 pub(crate) fn get_run(api: &ApiContext, request: &ApiRequest, job: &str, run: &str) -> ApiResult {
     let id = run_id(&job_id(job)?, run)?;
-    let (visible, fields) = (api.cluster.state(), FieldSet::of(&request.query));
-    let mut run = run_details(&visible, &id, fields)?;
-    if request.query.flag("dependents", false) {
+    let with_dependents = request.query.flag("dependents", false);
+    Ok(response::ok(&shown_run(api, &id, FieldSet::of(&request.query), with_dependents)?))
+}
+
+pub(super) fn shown_run(
+    api: &ApiContext,
+    id: &RunId,
+    fields: FieldSet,
+    with_dependents: bool,
+) -> ApiResult<RunDetails> {
+    let visible = api.cluster.state();
+    let mut run = run_details(&visible, id, fields)?;
+    if with_dependents {
         // Runs record their triggers only when all masters can store them.
         let state = api.cluster.unrestricted().state();
         run.dependents =
-            state.feature_level().since_0_4().then(|| dependent_runs(&state, &visible, &id, fields));
+            state.feature_level().since_0_4().then(|| dependent_runs(&state, &visible, id, fields));
     }
-    Ok(response::ok(&run))
+    Ok(run)
 }
 
 pub(super) fn job_id(text: &str) -> ApiResult<JobId> {
@@ -480,18 +490,22 @@ pub(crate) fn queue(api: &ApiContext, request: &ApiRequest) -> Response {
         if reason.is_none() && waits.has_started(run) {
             continue;
         }
-        let shown = QueuedRun {
-            run_id: id.name().to_owned(),
-            lacks_resources: reason.as_ref().map(RunWait::lacks_cpus_or_memory),
-            reason: reason.map(|reason| reason.to_string()),
-            standing: standings.of_run(id).cloned(),
-        };
+        let shown = queued_run(id, reason, standings.of_run(id));
         match jobs.last_mut().filter(|job| job.job_id == id.job.as_str()) {
             Some(job) => job.runs.push(shown),
             None => jobs.push(JobQueue { job_id: id.job.to_string(), runs: vec![shown] }),
         }
     }
     response::ok(&jobs)
+}
+
+pub(super) fn queued_run(id: &RunId, reason: Option<RunWait>, standing: Option<&StandingInfo>) -> QueuedRun {
+    QueuedRun {
+        run_id: id.name().to_owned(),
+        lacks_resources: reason.as_ref().map(RunWait::lacks_cpus_or_memory),
+        reason: reason.map(|reason| reason.to_string()),
+        standing: standing.cloned(),
+    }
 }
 
 /// The release of Metronome that this API is compatible with.

@@ -1,32 +1,26 @@
 //! `GET /v1/outcome/{path}`: the verdict on a change of the apps at a path.
 //!
-//! With `wait` the answer comes when the verdict is final, or when that time is over. Until then the body has only empty lines, which
-//! keep the connection open and which JSON allows. With `follow` each change of the outcome is a line of its own. Only the last
-//! one is explained, since that takes the agents' logs. If this master stops leading, the answer ends early with the outcome as it is.
+//! With `wait` it is a [`waiting_answer`]. Only its last line is explained, since that takes the agents' logs.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use api::{FailureInfo, OutcomeInfo, OutcomePhase};
-use axum::body::Body;
-use axum::http::{StatusCode, header};
 use base::ids::{AgentId, AppId, GroupId, TaskId};
 use base::time::Timestamp;
 use bytes::Bytes;
 use diagnosis::outcome::{Change, Ending, Patience};
 use futures_util::future::join_all;
-use futures_util::stream;
 use master::context::StreamSource;
 use spec::wire::{LogFile, OpenLog};
 use state::State;
 use system::clock::now;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use views::json::measured_agents::MeasuredAgents;
 use views::json::outcome::{Inquiry, explain, outcome_info};
 
+use super::waiting_answer::{self, Awaited, Lines, line_of, number, wait_of};
 use super::{apps, logs};
 use crate::context::ApiContext;
 use crate::limits::OUTCOME_WAIT_SECONDS_MAX;
@@ -38,7 +32,6 @@ use crate::responses::response;
 const TICK: Duration = Duration::from_millis(100);
 /// Least pause between two derivations. For a large change it is four times as long as one takes.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Versions run ahead of the time of their log entries while many changes arrive at once.
 const VERSION_LEAD_MILLIS: u64 = 60_000;
 
@@ -55,29 +48,12 @@ pub(crate) async fn get(api: &Arc<ApiContext>, request: &ApiRequest, path: &str)
         visitors_millis: 1000
             * u64::from(number(request, "visitors", OUTCOME_WAIT_SECONDS_MAX)?.unwrap_or(0)),
     };
-    let wait = Duration::from_secs(number(request, "wait", OUTCOME_WAIT_SECONDS_MAX)?.unwrap_or(0).into());
+    let wait = wait_of(request)?;
     let judge = Judge { api: api.clone(), change: change_of(&api.cluster.state(), request, path)?, patience };
     if wait.is_zero() {
         return Ok(response::ok(&judge.explained(judge.look().await).await));
     }
-
-    let follows = request.query.flag("follow", false);
-    let (lines, queue) = mpsc::channel(1);
-    system::tasks::spawn(judge.send(lines, follows, wait, api.stream_end(request)));
-
-    let body =
-        stream::unfold(queue, async |mut queue| Some((Ok::<_, Infallible>(queue.recv().await?), queue)));
-    let response = response::plain(StatusCode::OK, Body::from_stream(body));
-    let kind = if follows { "application/x-ndjson" } else { "application/json" };
-    Ok(response::with_header(response, header::CONTENT_TYPE, kind))
-}
-
-fn number(request: &ApiRequest, name: &str, max: u32) -> ApiResult<Option<u32>> {
-    let Some(text) = request.query.get(name) else { return Ok(None) };
-    match text.parse() {
-        Ok(number) if number <= max => Ok(Some(number)),
-        _ => Err(ApiError::unprocessable(format!("{name} must be a whole number up to {max}"))),
-    }
+    Ok(waiting_answer::respond(api, request, wait, judge))
 }
 
 fn change_of(state: &State, request: &ApiRequest, path: &str) -> ApiResult<Change> {
@@ -120,10 +96,35 @@ struct Look {
     measured: MeasuredAgents,
 }
 
-fn line_of(outcome: &OutcomeInfo) -> Bytes {
-    let mut line = serde_json::to_vec(outcome).unwrap_or_default();
-    line.push(b'\n');
-    line.into()
+impl Awaited for Judge {
+    type Look = Look;
+
+    async fn until_final(&self, lines: &mut Lines) -> Option<Look> {
+        loop {
+            let mut applied = self.api.cluster.unrestricted().subscribe();
+            let began = Instant::now();
+            let look = self.look().await;
+            if look.outcome.phase() != OutcomePhase::Running {
+                return Some(look);
+            }
+
+            let line = lines.line_for(&look.outcome);
+            let pause = PAUSE_MIN.max(4 * began.elapsed());
+            drop(look);
+            lines.offer(line).await?;
+
+            sleep(pause).await;
+            let _entry_or_tick = timeout(TICK, applied.recv()).await;
+        }
+    }
+
+    async fn last_line(&self, last: Option<Look>) -> Bytes {
+        let last = match last {
+            Some(last) => last,
+            None => self.look().await,
+        };
+        line_of(&self.explained(last).await)
+    }
 }
 
 impl Judge {
@@ -155,58 +156,6 @@ impl Judge {
             starting: &starting,
         };
         Look { outcome: outcome_info(&state, inquiry, now()), state, measured }
-    }
-
-    async fn send(
-        self,
-        lines: mpsc::Sender<Bytes>,
-        follows: bool,
-        wait: Duration,
-        end: impl Future<Output = ()>,
-    ) {
-        let mut leadership = self.api.leader_watch.watch_leadership();
-        let last = tokio::select! {
-            last = self.until_final(&lines, follows) => last,
-            () = sleep(wait) => None,
-            _ = leadership.wait_for(|now| !now.leading) => None,
-            () = lines.closed() => return,
-            () = end => return,
-        };
-
-        let last = match last {
-            Some(last) => last,
-            None => self.look().await,
-        };
-        let _client_has_gone = lines.send(line_of(&self.explained(last).await)).await;
-    }
-
-    /// Returns `None` if the client has gone.
-    async fn until_final(&self, lines: &mpsc::Sender<Bytes>, follows: bool) -> Option<Look> {
-        let mut sent = Bytes::new();
-        let mut sent_at = Instant::now();
-        loop {
-            let mut applied = self.api.cluster.unrestricted().subscribe();
-            let began = Instant::now();
-            let look = self.look().await;
-            if look.outcome.phase() != OutcomePhase::Running {
-                return Some(look);
-            }
-
-            let line = if follows { line_of(&look.outcome) } else { Bytes::new() };
-            let pause = PAUSE_MIN.max(4 * began.elapsed());
-            drop(look);
-            if line != sent {
-                lines.send(line.clone()).await.ok()?;
-                sent = line;
-                sent_at = Instant::now();
-            } else if sent_at.elapsed() >= HEARTBEAT_INTERVAL {
-                lines.send(Bytes::from_static(b"\n")).await.ok()?;
-                sent_at = Instant::now();
-            }
-
-            sleep(pause).await;
-            let _entry_or_tick = timeout(TICK, applied.recv()).await;
-        }
     }
 
     async fn explained(&self, look: Look) -> OutcomeInfo {

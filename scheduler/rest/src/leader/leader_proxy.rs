@@ -151,7 +151,7 @@ impl LeaderProxy {
         self.add_via(response.headers_mut());
         let (head, incoming) = response.into_parts();
         let timeout = match request.cost {
-            Cost::EventStream | Cost::LogStream | Cost::Transfer => {
+            Cost::EventStream | Cost::LogStream | Cost::Outcome | Cost::Transfer => {
                 BodyTimeout::LeaderChange(watch.watch_leadership(), leadership.clone())
             }
             _ => BodyTimeout::Idle(READ_TIMEOUT),

@@ -20,6 +20,8 @@ pub(crate) enum Cost {
     EventStream,
     /// Counts as a log for as long as the client reads.
     LogStream,
+    /// Counts as a wait for as long as the client reads.
+    Outcome,
     /// Counts as a transfer until its response is sent. Neither body is limited in size or time, and the handler reads that of
     /// the request itself.
     Transfer,

@@ -224,14 +224,22 @@ fn app_outcome(
     };
     let first = current().find(|wait| !is_usual_start(wait)).map(WaitInfo::reason_and_advice);
 
+    let up_to_date = count(&|task| task.is_serving() && !task.is_outdated(app));
+    let mut urls = Vec::new();
+    if up_to_date > 0 && stage == AppStage::Starting {
+        let routes = routes_of_app(state, &app.id, measured, now).into_iter();
+        urls.extend(routes.filter(|route| route.problem.is_none()).map(|route| route.url));
+    }
+
     AppOutcome {
+        up_to_date,
+        urls,
         instances: Some(app.instances),
         per_agent: app.per_agent,
         running: count(&|task| task.condition == Condition::Running),
         staged: count(&|task| matches!(task.condition, Condition::Provisioned | Condition::Staging)),
         completed: state.finished_or_kept(entry).succeeded,
         healthy: (!app.health_checks.is_empty()).then_some(serving as u32),
-        up_to_date: count(&|task| task.is_serving() && !task.is_outdated(app)),
         is_held_up: obstacle.is_some() || crash.is_some() || first.is_none() && progress.is_some(),
         waits_for: obstacle.or(first).or(progress).or(crash).or_else(|| watch_reason(state, entry, stage)),
         lacks_room: waits.iter().any(|wait| wait.cause() == WaitKind::Placement),

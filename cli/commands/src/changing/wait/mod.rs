@@ -24,8 +24,14 @@ use crate::lookups::deployments::{running_deployments, stopping_failure};
 use crate::output::table::{paint, print_json};
 use crate::output::terminal;
 
-/// Shortest pause between two polls. Each poll is a few cheap requests, and a shorter pause would not be noticed.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause between two looks at what the masters send no changes of, such as a single container.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Pauses before the next look. It adds at most a tenth to a short wait.
+pub async fn pause_since(began: Instant) {
+    tokio::time::sleep((began.elapsed() / 10).clamp(FIRST_POLL_INTERVAL, POLL_INTERVAL)).await;
+}
 
 /// A change that was accepted.
 pub struct AcceptedChange {

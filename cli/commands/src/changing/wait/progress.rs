@@ -97,8 +97,8 @@ impl ProgressView for ProgressBars {
             if let Some(bar) = self.bars.get(id) {
                 bar.set_length(app.instances.unwrap_or(0).max(1).into());
                 bar.set_position(app.up_to_date.into());
-                let line =
-                    terminal::printable(&timed_line(&with_standing(&line, standing, now), bar.elapsed()));
+                let line = with_url(with_standing(&line, standing, now), app);
+                let line = terminal::printable(&timed_line(&line, bar.elapsed()));
                 bar.set_message(terminal::broken_for_stderr(&line, self.text_column));
             } else if self.last.get(id) != Some(&line) {
                 if waits.is_some_and(|reason| reason.contains("pull"))
@@ -134,6 +134,14 @@ impl ProgressView for ProgressBars {
         if self.terminal {
             let _ = self.all.clear();
         }
+    }
+}
+
+/// Adds where an app already serves, so that a person can look at it while it is still watched.
+pub(super) fn with_url(line: String, app: &AppOutcome) -> String {
+    match app.urls.first() {
+        Some(url) => format!("{line}; serves at {url}"),
+        None => line,
     }
 }
 

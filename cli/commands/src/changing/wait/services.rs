@@ -94,6 +94,9 @@ impl ProgressView for ServiceLines {
                 }
                 AppProgress::Superseded => {}
                 AppProgress::Other => self.finish(&app.id, &word),
+                _ if obstacle.is_none() && self.0.get(&app.id).is_some_and(|line| !line.bar.is_hidden()) => {
+                    self.set(&app.id, &super::progress::with_url(word, app), None)
+                }
                 _ => self.set(&app.id, &word, obstacle),
             }
         }

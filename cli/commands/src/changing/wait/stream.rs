@@ -4,19 +4,15 @@ use std::time::Duration;
 
 use api::{OutcomeInfo, OutcomePhase};
 use client::{BodyStream, ClientError, MasterClient, StatusCode};
-use futures_util::StreamExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{AcceptedChange, POLL_INTERVAL, ProgressView, older_masters};
+use crate::lookups::answer_lines::{AnswerLines, Heard};
 
 /// Size of the ids that one request names. Masters take 64 KiB of address and headers.
 const IDS_BYTES_MAX: usize = 32 * 1024;
 /// Time for which one request waits.
 const WAIT_SECONDS: u64 = 3600;
-/// Masters send a line at least every five seconds.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// A view also counts time, so it is shown again after this pause.
-const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the masters to explain a change that is not over.
 const EXPLANATION_TIME: Duration = Duration::from_secs(5);
 
@@ -77,6 +73,8 @@ pub async fn until_final(
     let mut best = nothing_to_do();
 
     for path in paths(change, failures_max) {
+        // The verdict on the apps before says nothing of these.
+        outcome.phase = "running".into();
         match timeout_at(deadline, follow(master, &path, view, outcome)).await {
             Ok(Err(error)) if error.has_status(StatusCode::NOT_FOUND) => {
                 let polled =
@@ -120,36 +118,24 @@ async fn follow(
 /// Reads one answer. Returns whether it had the final outcome.
 async fn read(
     master: &MasterClient,
-    mut body: BodyStream,
+    body: BodyStream,
     view: &mut impl ProgressView,
     outcome: &mut OutcomeInfo,
 ) -> Result<bool, ClientError> {
-    let mut unread = Vec::new();
-    let mut heard_at = Instant::now();
+    let mut lines = AnswerLines::new(body);
     loop {
-        match timeout(REDRAW_INTERVAL, body.next()).await {
-            Ok(Some(Ok(chunk))) => {
-                unread.extend_from_slice(&chunk);
-                heard_at = Instant::now();
-            }
-            Ok(_) => return Ok(false),
-            Err(_) if heard_at.elapsed() > SILENCE_MAX => {
+        match lines.next().await {
+            Heard::Line(line) => *outcome = client::from_json(&line)?,
+            Heard::Nothing => {}
+            Heard::End => return Ok(false),
+            Heard::Silence => {
                 master.fail_over();
                 return Ok(false);
             }
-            Err(_) => view.show(outcome, master.now()),
         }
-
-        while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
-            let line = Vec::from_iter(unread.drain(..=end));
-            if line.trim_ascii().is_empty() {
-                continue;
-            }
-            *outcome = client::from_json(&line)?;
-            view.show(outcome, master.now());
-            if outcome.phase() != OutcomePhase::Running {
-                return Ok(true);
-            }
+        view.show(outcome, master.now());
+        if outcome.phase() != OutcomePhase::Running {
+            return Ok(true);
         }
     }
 }

@@ -13,7 +13,7 @@ use spec::wire::TaskControl;
 
 use super::deployed::REMOVAL;
 use super::services::{DockerState, Service, ServiceOutline, containers, state_of};
-use crate::changing::wait::POLL_INTERVAL;
+use crate::changing::wait::pause_since;
 use crate::lookups::apps::app_status;
 
 /// Tells a schedule that `stop` has paused from one that a preview leaves out.
@@ -105,6 +105,7 @@ async fn apply_to(
     }
     let action = if starts && has_ended { &TaskControl::Start } else { action };
     let mut asked = BTreeMap::new();
+    let began = Instant::now();
     loop {
         let OneApp::<ServiceOutline> { app } = master.get(&app_path(id)).await?;
         let tasks = containers(&app);
@@ -135,7 +136,7 @@ async fn apply_to(
             }
         }
         ensure!(Instant::now() < deadline, "timed out; `clusterctl status {id}` shows why");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        pause_since(began).await;
     }
 }
 

@@ -3,6 +3,7 @@
 //! The app has `startOnAttach`, and this attaches to one task only, so the command never runs twice.
 
 use std::process::ExitCode;
+use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use api::{AppStatus, FailureInfo, TaskPhase, WaitKind};
@@ -14,12 +15,11 @@ use serde_json::{Value, json};
 use spec::app::{AppRestart, NetworkMode, RestartPolicy};
 use spec::wire::TaskControl;
 use spec::wire::exec::ExecOptions;
-use tokio::time::sleep;
 
 use super::deployed::{DeployedProject, REMOVAL};
 use super::{control, local, services, up};
 use crate::args::{OneOffArgs, Output, UpArgs};
-use crate::changing::wait::{POLL_INTERVAL, ServiceLines};
+use crate::changing::wait::{ServiceLines, pause_since};
 use crate::host::ended_by_signal::StopSignals;
 use crate::inside_tasks::exec::Session;
 use crate::lookups::apps::app_status;
@@ -218,6 +218,7 @@ async fn attend(
 
 async fn placed_task(master: &MasterClient, id: &str, service: &str) -> anyhow::Result<String> {
     let lines = ServiceLines::new([(id, service)]);
+    let began = Instant::now();
     loop {
         let status: AppStatus = app_status(master, id).await?;
         if let Some(failure) = status.failures.first() {
@@ -236,7 +237,7 @@ async fn placed_task(master: &MasterClient, id: &str, service: &str) -> anyhow::
             );
             lines.set(id, "Waiting", Some(&wait.reason_and_advice()));
         }
-        sleep(POLL_INTERVAL).await;
+        pause_since(began).await;
     }
 }
 
@@ -247,11 +248,12 @@ async fn end_of(
     task: &str,
     until_running: bool,
 ) -> anyhow::Result<Option<FailureInfo>> {
+    let began = Instant::now();
     loop {
         let status: AppStatus = app_status(master, id).await?;
         match status.tasks.iter().find(|listed| listed.id == task) {
             Some(listed) if until_running && listed.state() == TaskPhase::Running => return Ok(None),
-            Some(_) => sleep(POLL_INTERVAL).await,
+            Some(_) => pause_since(began).await,
             // This count outlasts the list of ended tasks.
             None if status.finished.is_some_and(|finished| finished.succeeded > 0) => {
                 return Ok(Some(FailureInfo { exit_code: Some(0), ..FailureInfo::default() }));

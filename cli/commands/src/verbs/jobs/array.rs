@@ -2,35 +2,30 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use api::limits::BODY_BYTES_MAX;
 use api::{ArrayInfo, RunDetails, RunTaskInfo, TaskPhase};
 use base::cold::ColdCollect;
 use base::ids::RunId;
-use client::{MasterClient, StatusCode};
+use client::MasterClient;
 use futures_util::{StreamExt, stream};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 use spec::job::{JobArray, index_name};
-use tokio::time::sleep;
 
 use super::run_output::FollowedRun;
+use super::run_watch::RunWatch;
 use crate::args::{ArrayArgs, CollectArgs, Output, RunArgs};
 use crate::host::shell::quote;
 use crate::host::text_file;
 use crate::inside_tasks::collect::{DOWNLOADS_MAX, download, shown_path};
 use crate::inside_tasks::logs::log_tasks::LogTask;
-use crate::inside_tasks::logs::{RESUME_MAX, RESUME_PAUSE};
 use crate::lookups::jobs::{job_id, last_run, run_id, run_path};
-use crate::output::listing::parse;
 use crate::output::table::{print_json, text};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
 
-/// Pause between two looks at the run.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of ranges of failed indexes that a summary names.
 const RANGES_SHOWN: usize = 20;
 /// Number of indexes that are named when they have not delivered a result.
@@ -91,20 +86,19 @@ fn changed_index(saved: &[Value], new: &[Value], failed: &[u32]) -> Option<usize
 }
 
 /// Shows the progress of an array until it has ended, collects results on the way, and prints a summary.
-pub async fn follow(
+pub(super) async fn follow(
     master: &MasterClient,
     output: Output,
     args: Option<&RunArgs>,
-    id: &RunId,
+    mut watch: RunWatch<'_>,
 ) -> anyhow::Result<FollowedRun> {
-    master.discover_masters().await;
+    let id = watch.id;
     let style = ProgressStyle::with_template(BAR)?.progress_chars("=> ");
     let bar = ProgressBar::new(0).with_style(style).with_finish(ProgressFinish::AndClear);
     let nothing = CollectArgs::default();
     let mut results = IndexResults::new(args.map_or(&nothing, |args| &args.results));
     loop {
-        let answer = poll(master, id).await?;
-        let run: RunDetails = parse(&answer)?;
+        let run = watch.run.clone();
         let array = run.array.clone().unwrap_or_default();
         bar.set_length(array.total.into());
         bar.set_position((array.succeeded + array.failed).into());
@@ -113,12 +107,12 @@ pub async fn follow(
             bar.suspend(|| terminal::print_error(&problem));
         }
         if run.completed_at.is_none() {
-            sleep(POLL_INTERVAL).await;
+            watch.advance().await?;
             continue;
         }
         bar.finish_and_clear();
         match output {
-            Output::Json => print_json(&answer)?,
+            Output::Json => print_json(&watch.json)?,
             Output::Table => terminal::print(&format!("{id}: {}", summary(&array))),
         }
         let is_complete = results.report(&array);
@@ -128,30 +122,6 @@ pub async fn follow(
             terminal::print_error(&format!("to run what has not succeeded: {}", rerun_command(args, id)));
         }
         return Ok(FollowedRun { ended: run, is_complete, last_tasks: Vec::new() });
-    }
-}
-
-/// Returns a run when it has ended.
-pub(super) async fn wait_for_end(master: &MasterClient, id: &RunId) -> anyhow::Result<RunDetails> {
-    loop {
-        let run: RunDetails = parse(&poll(master, id).await?)?;
-        if run.completed_at.is_some() {
-            return Ok(run);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Returns the run, and waits for a new leader if need be.
-async fn poll(master: &MasterClient, id: &RunId) -> anyhow::Result<Value> {
-    let began = Instant::now();
-    loop {
-        match master.get::<Value>(&run_path(id)).await {
-            Err(error) if !error.has_status(StatusCode::NOT_FOUND) && began.elapsed() < RESUME_MAX => {
-                sleep(RESUME_PAUSE).await;
-            }
-            answer => return Ok(answer?),
-        }
     }
 }
 

@@ -1,41 +1,27 @@
 //! `clusterctl run --with-dependents`: follows the runs that a run triggers, and tells how each has ended.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use api::{DependentRun, RunDetails, RunPhase};
+use api::{DependentRun, RunPhase};
 use base::ids::RunId;
-use client::{MasterClient, StatusCode};
-use tokio::time::sleep;
+use client::MasterClient;
 
+use super::run_watch::RunWatch;
 use crate::inside_tasks::logs::log_lines::print_note;
-use crate::inside_tasks::logs::{RESUME_MAX, RESUME_PAUSE};
-use crate::lookups::jobs::run_path;
 use crate::output::table::text;
-
-/// Pause between two looks at the pipeline.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits until no dependent job runs or may still start because of this run. Returns whether all have succeeded.
 pub async fn follow(master: &MasterClient, run: &RunId) -> anyhow::Result<bool> {
-    let (path, mut told, mut answered_at) =
-        (format!("{}?dependents=true", run_path(run)), BTreeSet::new(), Instant::now());
+    let lost = || format!("cannot follow the jobs that depend on {run}; they go on");
+    let mut watch = RunWatch::with_dependents(master, run).await.with_context(lost)?;
+    let mut told = BTreeSet::new();
     loop {
-        let parts = match master.get::<RunDetails>(&path).await {
-            Ok(answer) => {
-                answer.dependents.context("--with-dependents needs all masters to be of 0.4 or later")?
-            }
-            Err(error) if error.has_status(StatusCode::NOT_FOUND) || answered_at.elapsed() > RESUME_MAX => {
-                return Err(error)
-                    .context(format!("cannot follow the jobs that depend on {run}; they go on"));
-            }
-            Err(_) => {
-                sleep(RESUME_PAUSE).await;
-                continue;
-            }
-        };
-        answered_at = Instant::now();
+        let parts = watch
+            .run
+            .dependents
+            .as_ref()
+            .context("--with-dependents needs all masters to be of 0.4 or later")?;
         for line in parts.iter().filter_map(line_of) {
             if told.insert(line.clone()) {
                 print_note(line).await;
@@ -50,7 +36,7 @@ pub async fn follow(master: &MasterClient, run: &RunId) -> anyhow::Result<bool> 
             .await;
             return Ok(succeeded == parts.len());
         }
-        sleep(POLL_INTERVAL).await;
+        watch.advance().await.with_context(lost)?;
     }
 }
 

@@ -8,6 +8,7 @@ mod interactive;
 pub mod results;
 pub mod run;
 pub mod run_output;
+mod run_watch;
 pub mod slurm;
 pub mod waiting;
 

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use spec::app::{CheckpointSpec, ResultsSpec};
 use spec::job::saved_files::sandbox_path;
 
+use super::run_watch::RunWatch;
 use super::waiting::wait_for_start;
 use super::{array, require_own_group};
 use crate::args::results::CollectRunArgs;
@@ -275,9 +276,11 @@ pub async fn attach(master: &MasterClient, output: Output, run: &str) -> anyhow:
         !files.run.id.is_empty(),
         "only the results of {id} are left: `clusterctl collect {id}` fetches them"
     );
-    wait_for_start(master, false, id).await?;
+    master.discover_masters().await;
+    let mut watch = RunWatch::open(master, id).await?;
+    wait_for_start(master, false, &mut watch).await?;
     if files.run.array.is_some() {
-        array::follow(master, output, None, id).await?;
+        array::follow(master, output, None, watch).await?;
     } else if files.run.completed_at.is_some()
         && !files.saved.tasks.is_empty()
         && files.saved.failure.is_none()
@@ -292,7 +295,7 @@ pub async fn attach(master: &MasterClient, output: Output, run: &str) -> anyhow:
         )
         .await?;
     }
-    let ended = array::wait_for_end(master, id).await?;
+    let ended = RunWatch::open(master, id).await?.until_ended().await?;
     report_saved(master, id, &ended, "").await;
     if ended.status() == RunPhase::Success {
         return Ok(ExitCode::SUCCESS);

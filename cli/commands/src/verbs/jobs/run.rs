@@ -19,6 +19,7 @@ use system::tasks::spawn_blocking;
 use super::command_job::job_of;
 use super::results::{report_saved, saves_files, unresumed_note, unsaved_options};
 use super::run_output::{self, FollowedRun};
+use super::run_watch::RunWatch;
 use super::waiting::wait_for_start;
 use super::{array, dependents, print_answer, read_job, require_own_group};
 use crate::args::{Output, RunArgs};
@@ -408,14 +409,16 @@ async fn follow(
     job: &Value,
     run: &RunId,
 ) -> anyhow::Result<FollowedRun> {
-    wait_for_start(master, !args.command.is_empty(), run).await?;
+    let (watch, ()) = tokio::join!(RunWatch::open(master, run), master.discover_masters());
+    let mut watch = watch?;
+    wait_for_start(master, !args.command.is_empty(), &mut watch).await?;
     if args.task.tty {
         super::interactive::attend(master, run, &args.command).await;
     }
     if job["array"].is_object() {
-        return array::follow(master, output, Some(args), run).await;
+        return array::follow(master, output, Some(args), watch).await;
     }
-    let followed = run_output::follow(master, output, job, run).await;
+    let followed = run_output::follow(master, output, job, watch).await;
     if followed.as_ref().is_err_and(|error| error.is::<Unwritable>()) {
         run_output::release(master, run).await;
     }

@@ -21,6 +21,7 @@ use spec::task::template::MAIN_CONTAINER;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 
+use super::run_watch::RunWatch;
 use super::waiting::WaitNotes;
 use crate::args::{LogFile, Output};
 use crate::connection::refusal;
@@ -36,8 +37,8 @@ use crate::lookups::apps::is_missing;
 use crate::lookups::jobs::run_path;
 use crate::output::table::text;
 
-/// Interval at which a small run is checked for new tasks and for its end. It grows with the run, up to five times.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause before a spool is opened again.
+const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 /// Bytes after which output is confirmed; a fraction of the spool, so that the task need not wait for the confirmation.
 const CONFIRMED_BYTES: u64 = OUTPUT_SPOOL_BYTES_MAX / 8;
 /// Interval at which the agent is told that this program is still there, and after which a silent stream is opened again: its
@@ -65,18 +66,17 @@ pub struct FollowedRun {
 }
 
 /// Prints the output of a run of this job until the run has ended.
-pub async fn follow(
+pub(super) async fn follow(
     master: &MasterClient,
     output: Output,
     job: &Value,
-    id: &RunId,
+    watch: RunWatch<'_>,
 ) -> anyhow::Result<FollowedRun> {
-    master.discover_masters().await;
     let mut parts = std::iter::once(&job["run"]).chain(job["roles"].as_array().into_iter().flatten());
     let printer = &RunPrinter {
         master,
         output,
-        id,
+        id: watch.id,
         has_containers: parts.any(|part| part["docker"].is_object() || part["ucr"].is_object()),
         is_of_slurm: job["run"]["env"].get(slurm::launch::LAUNCH_VARIABLE).is_some(),
         run: RefCell::default(),
@@ -92,7 +92,7 @@ pub async fn follow(
         changed: Notify::new(),
     };
     let print = |task: LogTask| async move { (printer.print_task(&task).await, task) };
-    let (mut printing, mut watching) = (FuturesUnordered::new(), std::pin::pin!(printer.watch()));
+    let (mut printing, mut watching) = (FuturesUnordered::new(), std::pin::pin!(printer.watch(watch)));
     let (mut is_watching, mut is_complete, mut incomplete) = (true, true, BTreeSet::new());
     loop {
         while printing.len() < 2 * TASKS_MAX {
@@ -261,25 +261,11 @@ struct TaskOutput<'a> {
 
 impl RunPrinter<'_> {
     /// Queues the tasks of the run until it has ended. Returns whether all were found.
-    async fn watch(&self) -> anyhow::Result<bool> {
-        let (mut answered_at, mut evictions, mut waits) =
-            (Instant::now(), BTreeSet::new(), WaitNotes::default());
+    async fn watch(&self, mut watch: RunWatch<'_>) -> anyhow::Result<bool> {
+        let (mut evictions, mut waits) = (BTreeSet::new(), WaitNotes::default());
         let mut reason_due_at = Instant::now() + WAIT_REASON_INTERVAL;
         loop {
-            let run = match self.master.get::<RunDetails>(&run_path(self.id)).await {
-                Ok(run) => run,
-                Err(error)
-                    if error.has_status(StatusCode::NOT_FOUND) || answered_at.elapsed() > RESUME_MAX =>
-                {
-                    return Err(error.into());
-                }
-                Err(_) => {
-                    sleep(RESUME_PAUSE).await;
-                    continue;
-                }
-            };
-            answered_at = Instant::now();
-            let (is_over, size) = (run.completed_at.is_some(), run.tasks.len());
+            let (run, answered_at) = (watch.run.clone(), Instant::now());
             let is_queued_again =
                 !evictions.is_empty() && run.tasks.iter().all(|task| task.completed_at.is_some());
             let is_partial = is_partly_started(&run);
@@ -291,15 +277,15 @@ impl RunPrinter<'_> {
                 print_note(message).await;
             }
             self.note(run);
-            if is_over {
+            if watch.has_ended() {
                 break;
             }
             if (is_queued_again || is_held_up)
-                && let Ok(Some(message)) = waits.next(self.master, self.id).await
+                && let Ok(Some(message)) = waits.next(self.master, &watch).await
             {
                 print_note(message).await;
             }
-            sleep(POLL_INTERVAL * (1 + size.min(200) as u32 / 50)).await;
+            watch.advance().await?;
         }
         let unseen =
             unseen_tasks(&self.run.borrow(), &self.known.borrow().iter().cloned().collect::<Vec<_>>());
@@ -463,7 +449,7 @@ impl RunPrinter<'_> {
                         };
                     }
                     needed_at = Instant::now();
-                    sleep(POLL_INTERVAL).await;
+                    sleep(REOPEN_PAUSE).await;
                     continue;
                 }
                 Err(error) => error.into(),

@@ -2,19 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use api::{QueuedRun, RunDetails, StandingInfo};
-use base::ids::RunId;
+use api::{QueuedRun, StandingInfo};
 use base::time::Timestamp;
 use client::MasterClient;
 use spec::task::agent_text::without_counts;
 
+use super::run_watch::RunWatch;
 use crate::inside_tasks::logs::log_tasks::has_started;
-use crate::lookups::jobs::{run_path, waiting_runs};
 use crate::output::standing::with_standing;
 use crate::output::terminal;
 
-/// Pause between two looks at a run that has no task yet.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Least time between two lines about a run that is in line. Behind a backlog its position changes with every run that ends.
 const STANDING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -35,9 +32,13 @@ pub struct WaitNotes {
 
 impl WaitNotes {
     /// Returns what is new about a run without tasks.
-    pub async fn next(&mut self, master: &MasterClient, run: &RunId) -> anyhow::Result<Option<String>> {
-        let id = run.to_string();
-        let Some(queued) = waiting_runs(master).await?.remove(&id) else { return Ok(None) };
+    pub(super) async fn next(
+        &mut self,
+        master: &MasterClient,
+        watch: &RunWatch<'_>,
+    ) -> anyhow::Result<Option<String>> {
+        let id = watch.id;
+        let Some(queued) = watch.waiting().await? else { return Ok(None) };
         let reason = queued.reason.as_deref().unwrap_or_default();
         let reason = format!("{id} waiting: {reason}{}", room_hint(self.is_command, &queued));
         let note = with_standing(&reason, queued.standing.as_ref(), master.now());
@@ -65,24 +66,26 @@ fn room_hint(is_command: bool, run: &QueuedRun) -> &'static str {
 
 /// Waits until a task of a run has started, and prints why none has yet: no agent takes it, or its image is pulled.
 /// `is_command`: the job has what the options of `clusterctl run` say, and not a file.
-pub async fn wait_for_start(master: &MasterClient, is_command: bool, run: &RunId) -> anyhow::Result<()> {
+pub(super) async fn wait_for_start(
+    master: &MasterClient,
+    is_command: bool,
+    watch: &mut RunWatch<'_>,
+) -> anyhow::Result<()> {
     let mut notes = WaitNotes { is_command, ..WaitNotes::default() };
     loop {
-        let asked = Instant::now();
-        let RunDetails { tasks, completed_at, .. } = master.get(&run_path(run)).await?;
-        if tasks.iter().any(|task| has_started(task) || task.eviction.is_some()) || completed_at.is_some() {
+        let tasks = &watch.run.tasks;
+        if tasks.iter().any(|task| has_started(task) || task.eviction.is_some()) || watch.has_ended() {
             return Ok(());
         }
         let note = if tasks.is_empty() {
-            notes.next(master, run).await?
+            notes.next(master, watch).await?
         } else {
             let progress = tasks.iter().find_map(|task| task.message.as_deref());
-            let note = progress.map(|progress| format!("{run}: {}", without_counts(progress)));
+            let note = progress.map(|progress| format!("{}: {}", watch.id, without_counts(progress)));
             note.filter(|note| notes.is_due(note, None, Instant::now()))
         };
         note.as_deref().into_iter().for_each(terminal::print_error);
-        // A long queue is expensive to list.
-        tokio::time::sleep(POLL_INTERVAL.max(asked.elapsed())).await;
+        watch.advance().await?;
     }
 }
 

@@ -41,7 +41,7 @@ use crate::handlers::{
     volume_copies, volumes,
 };
 use crate::requests::cost::Cost::{
-    Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Transfer, Waiting,
+    Constant, EventStream, LogStream, Long, Measured, Outcome, Plan, Search, Session, Transfer, Waiting,
 };
 use crate::responses::error::ApiError;
 use crate::responses::response;

@@ -236,7 +236,7 @@ pub(super) static ROUTES: &[Route] = &[
             |call| Box::pin(deployments::retry(call.api, call.id))).returns::<api::DeploymentResult>(),
     ]),
     Route::new(Deployments, "/v1/outcome/{group}", OF_GROUP, &[
-        read(LeaderBarrier, LogStream, "Says whether a change of an app, a group or a project has succeeded, and can wait for that.",
+        read(LeaderBarrier, Outcome, "Says whether a change of an app, a group or a project has succeeded, and can wait for that.",
             |call| Box::pin(outcomes::get(call.api, call.request, call.id))).returns::<api::OutcomeInfo>().query(&[
                 Field("version", Text, "The version with which the change was answered; by default the latest one."),
                 Field("wait", Integer, "Seconds to wait for as long as the phase is `running`."),
@@ -454,6 +454,15 @@ pub(super) static ROUTES: &[Route] = &[
                 EXTENSIONS,
             ]),
     ]).of_metronome(),
+    Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}/outcome", OF_JOB, &[
+        read(LeaderBarrier, Outcome, "Shows a run and why it waits, and can wait for its end.",
+            |call| Box::pin(async move { crate::handlers::run_outcomes::get(call.api, call.request, call.id, call.item) }))
+            .returns::<api::RunOutcome>().query(&[
+                Field("wait", Integer, "Seconds to wait for as long as the run has not ended."),
+                Field("follow", Flag, "With `wait`: sends each change of the run, one to a line."),
+                Field("dependents", Flag, "Adds the runs of dependent jobs, and waits for these too."),
+            ]),
+    ]),
     Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}/results", OF_JOB, &[
         read(Barrier, Measured, "Lists the results and checkpoints that the store has of a run.",
             |call| Box::pin(async move { crate::handlers::results::list(call.api, call.id, call.item) }))

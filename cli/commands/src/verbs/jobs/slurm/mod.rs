@@ -6,13 +6,12 @@ mod step;
 
 use std::io::Write;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use api::{
     AgentList, CallerInfo, CallerRole, JobInfo, Policies, RunDetails, RunParameters, RunPhase, RunSummary,
 };
-use base::ids::JobId;
+use base::ids::{JobId, RunId};
 use clap::Parser;
 use client::{ClientError, MasterClient, Method, StatusCode};
 use slurm::options::SubmitOptions;
@@ -23,6 +22,7 @@ use slurm::submission::{NO_REQUEUE, SubmitOrigin, job_at};
 use slurm::values::WarningSignal;
 
 use super::run;
+use super::run_watch::RunWatch;
 use crate::args::slurm::{ControlAction, SlurmCommand, SlurmVerb};
 use crate::args::{Cli, ClientArgs, Output, Verb};
 use crate::host::text_file;
@@ -224,20 +224,17 @@ async fn sbatch(
     if !options.wait {
         return Ok(ExitCode::SUCCESS);
     }
-    loop {
-        let run = master.get(&format!("/v1/jobs/{job}/runs/{}", run.id)).await?;
-        let summary = RunSummary { run, ..RunSummary::default() };
-        if summary.run.completed_at.is_some() {
-            if summary.run.status() != RunPhase::Success {
-                terminal::print_error(&format!(
-                    "job {number} has failed. If it left no output file: clusterctl logs {job}"
-                ));
-            }
-            let failed = rows_of(&summary).into_iter().filter(|row| row.state != SlurmState::Completed);
-            return Ok(failed.map(|row| row.exit_code().clamp(1, 255) as u8).max().unwrap_or(0).into());
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
+
+    let id: RunId = format!("{job}/{}", run.id).parse()?;
+    let run = RunWatch::open(master, &id).await?.until_ended().await?;
+    let summary = RunSummary { run, ..RunSummary::default() };
+    if summary.run.status() != RunPhase::Success {
+        terminal::print_error(&format!(
+            "job {number} has failed. If it left no output file: clusterctl logs {job}"
+        ));
     }
+    let failed = rows_of(&summary).into_iter().filter(|row| row.state != SlurmState::Completed);
+    Ok(failed.map(|row| row.exit_code().clamp(1, 255) as u8).max().unwrap_or(0).into())
 }
 
 /// Repeats a change while it is unknown whether it was made. Its argument says whether it was sent before.
