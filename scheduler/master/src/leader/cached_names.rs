@@ -25,14 +25,17 @@ use crate::quorum::peers::Peers;
 const SETTLE_TIME: Duration = Duration::from_millis(700);
 const NETWORK_TTL: Duration = Duration::from_secs(dns::NETWORK_TTL_SECONDS as u64);
 const AGENT_TIMEOUT: Duration = Duration::from_secs(2);
-/// In a larger cluster, asking all agents would cost more than the wait.
-const AGENTS_ASKED_MAX: usize = 64;
+/// In a larger cluster, asking all agents would cost more than the wait, and their tables of service addresses may need over a second.
+const AGENTS_MAX: usize = 64;
 /// The version of the agent protocol that has [`AgentCall::AnswerAge`].
 const ASKED_SINCE: u16 = 12;
 const ANSWER_BYTES_MAX: usize = 64;
 
-/// Returns the apps of which these commands take tasks out of DNS, unless they have a delay of their own.
+/// Returns the apps of which these commands take tasks out of DNS, and whose delay may be shortened.
 pub(super) fn leaving_apps(state: &State, commands: &[Command]) -> BTreeSet<AppId> {
+    if state.agents.len() > AGENTS_MAX {
+        return BTreeSet::new();
+    }
     let tasks = commands.iter().flat_map(|command| match command {
         Command::DelayKill { tasks } => &tasks[..],
         _ => &[],
@@ -103,8 +106,7 @@ fn network_addresses(state: &State, app: &AppId) -> Option<Vec<Ipv4Addr>> {
 
 /// Returns all agents, or `None` if not all of them can be asked.
 fn agents_to_ask(state: &State) -> Option<Vec<AgentId>> {
-    let can_ask = state.agents.len() <= AGENTS_ASKED_MAX
-        && state.agents.values().all(|agent| speaks(&agent.info.version, ASKED_SINCE));
+    let can_ask = state.agents.values().all(|agent| speaks(&agent.info.version, ASKED_SINCE));
     can_ask.then(|| state.agents.keys().cloned().collect())
 }
 
