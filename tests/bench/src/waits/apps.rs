@@ -46,7 +46,7 @@ pub(super) fn measure(cluster: &DevCluster, scratch: &Path, rounds: u32) -> anyh
     let deploy = |version: u32| {
         let app = json!({"id": "/web", "instances": 2, "cpus": 0.1, "mem": 32, "networks": [{"mode": "host"}],
             "container": {"docker": {"image": IMAGE}}, "healthChecks": [{"path": "/", "intervalSeconds": 2}],
-            "args": ["busybox", "sh", "-c", format!("cd /tmp; echo {version} > index.html; exec busybox httpd -f -p $PORT")]});
+            "args": ["busybox", "sh", "-c", format!("cd /tmp; echo {version} > index.html; trap exit TERM; busybox httpd -f -p $PORT & wait")]});
         std::fs::write(&file, app.to_string())?;
         timed_change(cluster, cluster.clusterctl(&["deploy"]).arg(&file))
     };

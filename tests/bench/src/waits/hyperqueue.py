@@ -1,23 +1,38 @@
-"""Prints the seconds that HyperQueue takes for jobs of one task, one after another. The arguments: its directory, the program, the jobs."""
+"""Prints the seconds that HyperQueue takes for jobs of one task, one after another. The arguments are its directory and the jobs.
+
+Its client looks for the end of a job once a second. So the first figure is with that wait, and the second one only until a file shows that
+the task has begun.
+"""
 
 import sys
 import time
+from pathlib import Path
 
 from hyperqueue import Job, LocalCluster
 from hyperqueue.cluster import WorkerConfig
 
-directory, program, jobs = sys.argv[1:]
+directory, jobs = sys.argv[1:]
 with LocalCluster(directory, WorkerConfig(cores=1)) as cluster:
     client = cluster.client()
 
-    def run_one() -> None:
+    def until_ended() -> None:
         job = Job()
-        job.program([program], stdout=None, stderr=None)
+        job.program(["/bin/true"], stdout=None, stderr=None)
         client.wait_for_jobs([client.submit(job)])
 
-    # The first one waits for the worker.
-    run_one()
-    began = time.monotonic()
-    for _ in range(int(jobs)):
-        run_one()
-    print(time.monotonic() - began)
+    def until_begun() -> None:
+        mark = Path(directory) / "mark"
+        job = Job()
+        job.program(["/bin/touch", str(mark)], stdout=None, stderr=None)
+        client.submit(job)
+        while not mark.exists():
+            time.sleep(0.001)
+        mark.unlink()
+
+    # The first job waits for the worker.
+    until_ended()
+    for run_one in [until_ended, until_begun]:
+        began = time.monotonic()
+        for _ in range(int(jobs)):
+            run_one()
+        print(time.monotonic() - began)

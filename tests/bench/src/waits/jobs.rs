@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use harness::cargo::output_of;
 use harness::{DevCluster, RestClient, wait_until};
 use serde_json::{Value, json};
@@ -21,12 +21,10 @@ const MEASURED_TIME: Duration = Duration::from_secs(20);
 /// Submits jobs, and waits for each before the next one.
 pub(super) fn one_after_another(cluster: &DevCluster, python: &Path, scratch: &Path) -> anyhow::Result<()> {
     let mut hyperqueue = Command::new(python);
-    hyperqueue
-        .args(["-c", include_str!("hyperqueue.py")])
-        .arg(scratch.join("hq"))
-        .args([PROGRAM, &JOBS.to_string()]);
+    hyperqueue.args(["-c", include_str!("hyperqueue.py")]).arg(scratch.join("hq")).arg(JOBS.to_string());
     let printed = output_of(hyperqueue.current_dir(scratch))?;
-    let theirs: f64 = printed.lines().last().context("HyperQueue has printed no time")?.parse()?;
+    let times = Vec::from_iter(printed.lines().filter_map(|line| line.parse::<f64>().ok()));
+    let [theirs, until_begun] = times[..] else { bail!("HyperQueue has printed no times: {printed}") };
 
     let mut steps = vec![("saving the jobs", 0.0), ("starting their runs", 0.0), ("waiting for these", 0.0)];
     for number in 0..JOBS {
@@ -50,6 +48,10 @@ pub(super) fn one_after_another(cluster: &DevCluster, python: &Path, scratch: &P
     print_heading(&format!("HyperQueue, for {JOBS} jobs without a journal or output,"), theirs);
     let seconds = steps.iter().map(|(_, seconds)| seconds).sum();
     print_row("the same jobs through the API", &[Timing { seconds, steps }], theirs);
+    println!(
+        "Without the wait of its client, HyperQueue takes {until_begun:.3} s, and the ratio is {:.2}.",
+        seconds / until_begun
+    );
     Ok(())
 }
 
