@@ -32,7 +32,7 @@ use std::sync::Arc;
 use base::ids::{AppId, DeploymentId, GroupId};
 use base::time::Timestamp;
 use state::agent_condition::ObservedConditions;
-use state::{AppEntry, Deployment, State, TaskFailure};
+use state::{AppEntry, Deployment, GroupRelease, State, TaskFailure};
 
 use crate::measured::visitor_errors::FailingRoutes;
 use crate::waits::{QueueReports, Wait, deployment_waits};
@@ -187,7 +187,7 @@ impl Verdict {
 
 impl Change {
     /// Returns the change with this version, as far as it concerns the app or the group at `path`. Without a version it is the latest
-    /// one there. `None` if there is nothing at that path.
+    /// one there that somebody has asked for, so an automatic rollback stands for the change that it has taken back. `None` if there is nothing at that path.
     pub fn at(state: &State, path: &str, version: Option<Timestamp>) -> Option<Self> {
         let group = GroupId::parse(path).ok()?;
         let is_below = |app: &&AppId| app.as_str() == group.as_str() || group.contains(app.as_str());
@@ -198,14 +198,27 @@ impl Change {
 
         let versions =
             entries.iter().map(|entry| entry.app.version).chain(running.iter().map(|one| one.version));
-        let version = version.or_else(|| versions.max())?;
+        let releases = match state.app_by_path(group.as_str()) {
+            Some(entry) => state.releases_of_group(&GroupId::of_app(&entry.app.id)),
+            None => state.releases_of_group(&group),
+        };
+        let version = match version {
+            Some(version) => version,
+            None => {
+                let latest = versions.max()?;
+                taken_back(releases, &entries, latest).unwrap_or(latest)
+            }
+        };
         let existed = entries.iter().filter(|entry| entry.definition_in_force(version).is_some());
         let own = running.iter().filter(|one| one.version == version).flat_map(|one| one.actions());
         let removed = own.map(|action| &action.app).filter(is_below).filter(|app| state.app(app).is_none());
 
         Some(Self {
             version,
-            apps: existed.map(|entry| entry.app.id.clone()).collect(),
+            apps: existed
+                .map(|entry| entry.app.id.clone())
+                .chain(added_and_rolled_back(state, releases, version).filter(|app| is_below(&app)))
+                .collect(),
             removed: removed.cloned().collect(),
             project: state.project_name(group.as_str()).map(|_| group.clone()),
         })
@@ -214,6 +227,36 @@ impl Change {
     fn all_apps(&self) -> impl Iterator<Item = &AppId> {
         self.apps.iter().chain(&self.removed)
     }
+}
+
+/// Returns the version of the change that the masters have rolled back, if nothing has changed these apps since.
+fn taken_back(
+    releases: &[Arc<GroupRelease>],
+    apps: &[&Arc<AppEntry>],
+    latest: Timestamp,
+) -> Option<Timestamp> {
+    let (last, earlier) = releases.split_last()?;
+    if !last.is_automatic() || last.version < latest {
+        return None;
+    }
+    let restored = apps.iter().filter(|entry| entry.app.version == last.version);
+    let before =
+        restored.filter_map(|entry| entry.versions.timestamps().rfind(|it| *it < last.version)).max();
+
+    // A rollback that has only removed apps has left no version in the others.
+    let only_removed = earlier.last().filter(|failed| failed.definitions().any(|app| !last.has_app(&app.id)));
+    before.or(only_removed.map(|failed| failed.version))
+}
+
+/// Returns the apps that the release with this version has added, and that its automatic rollback has removed again.
+fn added_and_rolled_back<'s>(
+    state: &'s State,
+    releases: &'s [Arc<GroupRelease>],
+    version: Timestamp,
+) -> impl Iterator<Item = AppId> + 's {
+    let pair = releases.windows(2).find(|pair| pair[0].version == version && pair[1].is_automatic());
+    let apps = pair.into_iter().flat_map(|pair| pair[0].definitions());
+    apps.filter(move |app| app.version == version && state.app(&app.id).is_none()).map(|app| app.id.clone())
 }
 
 /// Judges a change at `now`.

@@ -22,6 +22,14 @@ pub(super) fn verdict(case: &Case<'_>, apps: &[(AppId, AppStage)]) -> Option<Ver
         }
     }
 
+    for entry in &running {
+        match case.state.wrong_port(entry) {
+            Some((_, deadline)) if case.now < deadline => return Some(Verdict::Watching),
+            Some((cause, _)) => return Some(failed(FailureKind::Unserved, &entry.app.id, cause)),
+            None => {}
+        }
+    }
+
     if case.is_project() {
         if let Some((app, _)) = apps.iter().find(|(_, stage)| *stage == AppStage::Unreachable) {
             return Some(failed(FailureKind::Unreachable, app, "its machine is not responding"));

@@ -67,6 +67,15 @@ impl Speaker<'_> {
         format!("clusterctl releases list {subject}")
     }
 
+    /// Whether the running deployment is one, so that cancelling it would bring the failed release back.
+    fn is_automatic_rollback(&self) -> bool {
+        let Some(deployment) = self.case.deployment else { return false };
+        deployment.actions().take(1).any(|action| {
+            let releases = self.case.state.releases_of_group(&GroupId::of_app(&action.app));
+            releases.last().is_some_and(|last| last.is_automatic() && last.version == deployment.version)
+        })
+    }
+
     fn created_apps(&self) -> Vec<&AppId> {
         self.case.deployment.iter().flat_map(|deployment| deployment.created_apps()).collect()
     }
@@ -85,6 +94,9 @@ impl Speaker<'_> {
         let deployment = self.deployment();
         let plain = |message: String| Words { message, ..Words::default() };
         match verdict {
+            Verdict::Deploying if self.is_automatic_rollback() => {
+                ending_with("The masters are rolling a failed release back. To see why", self.releases())
+            }
             Verdict::Deploying => {
                 let subject = if self.case.is_project() { "release" } else { "deployment" };
                 ending_with(
@@ -237,7 +249,10 @@ impl Speaker<'_> {
         };
 
         let mut words = Words { message, notes: Vec::new(), next: Some(self.status()) };
-        if !matches!(failure.kind, FailureKind::Reverted | FailureKind::Unreachable) {
+        // Containers that are missing after the release had worked, as after `compose stop`, are no reason to go back.
+        let had_worked = failure.kind == FailureKind::Incomplete
+            && state.app(&failure.app).is_some_and(|entry| entry.has_stable_config());
+        if !had_worked && !matches!(failure.kind, FailureKind::Reverted | FailureKind::Unreachable) {
             self.add_rollback(&mut words, group);
         }
         words

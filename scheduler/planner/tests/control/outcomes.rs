@@ -148,6 +148,40 @@ fn an_automatic_rollback_blames_the_same_service_during_it_and_on_a_master_witho
 }
 
 #[test]
+fn a_late_question_and_a_groups_token_get_the_rolled_back_change_too() {
+    let reverting = |name: &str, cmd: &str| service(name, cmd, json!({"autoRevert": true}));
+    let shop = base::ids::GroupId::parse("/shop").unwrap();
+    let mut cluster = running(vec![reverting("web", "good")]);
+    let mut client = Client::deploy(&mut cluster, vec![reverting("web", "crash")]);
+    // So the rollback stays under way for a while.
+    cluster.ignoring_kills.insert(id("/shop/web"));
+
+    let mut has_seen_rollback = false;
+    for _ in 0..2_000 {
+        cluster.run(10);
+        if cluster.state.standing_rollbacks().is_empty() {
+            continue;
+        }
+        has_seen_rollback = true;
+        let visible = cluster.state.visible_in(&shop);
+        let whole = std::mem::replace(&mut cluster.state, visible);
+        for path in ["/shop", "/shop/web"] {
+            assert_eq!(
+                Change::at(&cluster.state, path, None).unwrap().version,
+                client.change.version,
+                "{path}"
+            );
+        }
+        assert_eq!(blame(&client.look(&cluster)), (FailureKind::Reverted, "/shop/web"));
+        cluster.state = whole;
+    }
+    assert!(has_seen_rollback);
+
+    let next = Client::deploy(&mut cluster, vec![reverting("web", "better")]);
+    assert_eq!(Change::at(&cluster.state, "/shop", None).unwrap().version, next.change.version);
+}
+
+#[test]
 fn a_later_change_leaves_a_complete_one_complete_and_replaces_one_that_runs() {
     let mut cluster = running(vec![with_cmd("/a", "first")]);
     let mut complete = Client::deploy(&mut cluster, vec![with_cmd("/a", "second")]);
@@ -248,4 +282,18 @@ fn a_task_that_listens_late_takes_over_then_and_one_that_never_did_is_not_waited
         assert_eq!(outcome.verdict, Verdict::Complete);
     }
     assert!(cluster.state.unopened_route(cluster.state.app(&id("/web")).unwrap()).is_some());
+}
+
+#[test]
+fn a_first_deployment_is_no_success_if_a_healthy_app_never_opens_the_port_of_its_route() {
+    let mut cluster = TestCluster::new(2, 1);
+    cluster.closed_ports.insert("wrong".to_owned());
+    let mut apps = routed("good", &["http", "wrong"], "wrong");
+    apps[0].health_checks = app("/web", json!({"healthChecks": convergence::check("HTTP")})).health_checks;
+
+    for _ in ["the first time", "unchanged"] {
+        let (outcome, _) = Client::deploy(&mut cluster, apps.clone()).wait(&mut cluster);
+        assert_eq!(blame(&outcome), (FailureKind::Unserved, "/web"));
+        assert!(outcome.words.message.contains("nothing listens on the port `wrong`"), "{outcome:?}");
+    }
 }

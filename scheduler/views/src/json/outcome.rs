@@ -96,21 +96,7 @@ pub fn failed_release(
     measured: &MeasuredAgents,
     now: Timestamp,
 ) -> Option<OutcomeInfo> {
-    let mut change = Change::at(state, path, None)?;
-    let group =
-        state.app_by_path(path).map_or(GroupId::parse(path).ok()?, |entry| GroupId::of_app(&entry.app.id));
-    if state
-        .releases_of_group(&group)
-        .last()
-        .is_some_and(|last| last.is_automatic() && last.version == change.version)
-    {
-        let restored = change.apps.iter().filter_map(|app| state.app(app));
-        let restored = restored.filter(|entry| entry.app.version == change.version);
-        let before =
-            restored.filter_map(|entry| entry.versions.timestamps().rfind(|it| *it < change.version)).max();
-        change = Change::at(state, path, Some(before?))?;
-    }
-
+    let change = Change::at(state, path, None)?;
     let inquiry = Inquiry {
         change: &change,
         patience: Patience::default(),

@@ -387,8 +387,15 @@ fn visible_group(group: &Arc<Group>, within: &GroupId) -> Arc<Group> {
 
 /// Returns a deployment without the apps outside of a group.
 fn visible_deployment(deployment: &Deployment, group: &GroupId) -> Deployment {
+    let visible_revert = |reverted: &Arc<Reverted>| {
+        let failed_app = reverted.failure.as_ref().and_then(|failure| failure.task.app());
+        if failed_app.is_some_and(|app| group.contains(app.as_str())) {
+            return reverted.clone();
+        }
+        Arc::new(Reverted { id: reverted.id, failure: None })
+    };
     Deployment {
-        reverts: deployment.reverts.as_ref().map(|other| Arc::new(Reverted { id: other.id, failure: None })),
+        reverts: deployment.reverts.as_ref().map(visible_revert),
         ..deployment.part_of(|app| group.contains(app.as_str()))
     }
 }

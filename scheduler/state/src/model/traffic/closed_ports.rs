@@ -7,7 +7,8 @@
 //!   there is a reason to expect the port: an old task listens for that route, or the release has given the route another port.
 //!   After [`State::port_deadline`] the release fails.
 //! * A route can also get another port without new tasks. While that is closed, each task keeps the port that it was started with.
-//! * In every other case `status` only warns, since the app may not be meant to listen yet.
+//! * In every other case nothing is stopped, since the app may not be meant to listen yet. But if it passes its health checks and the port
+//!   stays closed, its change is no success ([`State::wrong_port`]).
 
 use base::time::Timestamp;
 use spec::app::App;
@@ -137,6 +138,18 @@ impl State {
     /// Says which route of an app leads to a port that a serving task has not opened.
     pub fn unopened_route(&self, entry: &AppEntry) -> Option<String> {
         self.closed_route(entry, |task, _, _| task.is_serving())
+    }
+
+    /// Says which route of an app leads to a closed port although its tasks pass their health checks, and from when that counts as wrong.
+    pub fn wrong_port(&self, entry: &AppEntry) -> Option<(String, Timestamp)> {
+        if entry.app.health_checks.is_empty() {
+            return None;
+        }
+        let complaint = self.unopened_route(entry)?;
+        let closed = self.tasks_of(&entry.app.id).filter(|task| task.is_serving() && task.has_closed_ports());
+        let healthy_since =
+            closed.flat_map(|task| task.health.iter()).filter_map(|result| result.first_success).max()?;
+        Some((complaint, healthy_since.plus_millis(MOVED_PORT_MILLIS)))
     }
 
     fn closed_route(
