@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 fn reads(cluster: &ProcessCluster) -> anyhow::Result<u64> {
     let metrics = cluster.exchange("GET", "/metrics/prometheus", b"")?.body;
     let count =
-        metrics.lines().find_map(|line| line.strip_prefix("gantry_http_requests_total{method=\"GET\"} "));
+        metrics.lines().find_map(|line| line.strip_prefix("gantry_http_requests_total{method=\"get\"} "));
     Ok(count.with_context(|| metrics.clone())?.parse()?)
 }
 

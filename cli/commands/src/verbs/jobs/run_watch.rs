@@ -1,6 +1,6 @@
 //! Follows a run: the masters tell each change. If one of them fails meanwhile, another one is asked.
 //!
-//! Masters before 0.7 have no such stream, and a full master refuses it. The run is then asked for again and again.
+//! Masters before 0.7 have no such stream, a full master refuses it, and a proxy may keep it back. The run is then asked for again and again.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ pub struct RunWatch<'a> {
 
 enum Source {
     Closed,
-    Stream(AnswerLines),
+    Stream { lines: AnswerLines, has_told: bool },
     Polls,
 }
 
@@ -115,7 +115,7 @@ impl<'a> RunWatch<'a> {
             Source::Closed => {
                 let path = format!("{path}/outcome?wait={WAIT_SECONDS}&follow=true&dependents={dependents}");
                 self.source = match self.master.stream(&path, "*/*").await {
-                    Ok(body) => Source::Stream(AnswerLines::new(body)),
+                    Ok(body) => Source::Stream { lines: AnswerLines::new(body), has_told: false },
                     Err(ClientError::Refused(_)) => Source::Polls,
                     Err(error) => return Err(error),
                 };
@@ -128,9 +128,10 @@ impl<'a> RunWatch<'a> {
                 let query = if dependents { "?dependents=true" } else { "" };
                 self.master.get(&format!("{path}{query}")).await.map(Some)
             }
-            Source::Stream(lines) => match lines.next().await {
+            Source::Stream { lines, has_told } => match lines.next().await {
                 Heard::Line(line) => {
                     let Line { run, waiting } = client::from_json(&line)?;
+                    *has_told |= run.is_some();
                     self.waiting = waiting;
                     Ok(run)
                 }
@@ -139,8 +140,12 @@ impl<'a> RunWatch<'a> {
                     if matches!(ended, Heard::Silence) {
                         self.master.fail_over();
                     }
-                    self.source = Source::Closed;
-                    sleep(POLL_INTERVAL).await;
+                    if *has_told {
+                        self.source = Source::Closed;
+                        sleep(POLL_INTERVAL).await;
+                    } else {
+                        self.source = Source::Polls;
+                    }
                     Ok(None)
                 }
             },

@@ -147,8 +147,7 @@ impl State {
         }
         let complaint = self.unopened_route(entry)?;
         let closed = self.tasks_of(&entry.app.id).filter(|task| task.is_serving() && task.has_closed_ports());
-        let healthy_since =
-            closed.flat_map(|task| task.health.iter()).filter_map(|result| result.first_success).max()?;
+        let healthy_since = closed.filter_map(|task| task.checks_passed_at.or(task.started_at)).max()?;
         Some((complaint, healthy_since.plus_millis(MOVED_PORT_MILLIS)))
     }
 
