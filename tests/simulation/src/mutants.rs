@@ -61,7 +61,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::TrustFutureDates), 10),
     (SimMutant::Master(MasterMutant::PruneAfterJump), 10),
     (SimMutant::Master(MasterMutant::ForgetBackedUp), 10),
-    (SimMutant::Master(MasterMutant::HideRevert), 60),
+    (SimMutant::Master(MasterMutant::HideRevert), 400),
     (SimMutant::Master(MasterMutant::TrustDeploymentEnd), 10),
     (SimMutant::Master(MasterMutant::BlameFirstApp), 60),
     (SimMutant::Master(MasterMutant::RehearseLive), 5),

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 
 use super::cluster::Cluster;
 use super::machine::{Machine, retry};
-use super::upgrade_plan::ClusterView;
+use super::upgrade_plan::{ClusterView, is_connected};
 use super::{NEEDS_ROOT, require_consent};
 use crate::args::{ClientArgs, RecoverArgs};
 use crate::contexts::{self, Context};
@@ -73,6 +73,13 @@ pub fn run(client: &ClientArgs, args: &RecoverArgs) -> anyhow::Result<()> {
         terminal::announce(&terminal::printable(&format!("{}: {progress}", agent.hostname)));
     }
 
+    // The next step depends on which agents are left. If one stays away, that step says so.
+    let _all_are_back = retry(LEADER_TIMEOUT, || {
+        let view = chosen.view()?;
+        let mut agents = survivors.iter().filter_map(|machine| view.agent_of(&machine.facts));
+        ensure!(agents.all(is_connected), "an agent has not connected");
+        Ok(())
+    });
     if !Cluster::connect(client, false).context(UNFINISHED)?.announce_next_step() {
         terminal::announce(
             "Next: `clusterctl status` shows what is still down, and `clusterctl join ssh://HOST` adds a master.",

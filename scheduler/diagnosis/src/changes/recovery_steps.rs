@@ -18,17 +18,23 @@ pub fn recovery_steps(state: &State, agents: &ObservedConditions, set_aside: &[S
     }
     let shared_hosts = Agent::shared_hosts(state.agents.values());
     let abandonment = Abandonment { set_aside, ..Abandonment::default() };
-    let (mut switch_off, mut volumes, mut machines) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut unsettled, mut volumes, mut machines) = (Vec::new(), Vec::new(), Vec::new());
 
     for agent in state.agents.values() {
         let (name, lacks_master) =
             (agent.name_in_commands(&shared_hosts), state.has_lost_master(agent.info.ip));
         let ssh = state.machines.records.get(&agent.info.ip).and_then(|record| record.ssh.as_ref());
+        let has_master = state.masters.values().any(|master| master.info.rpc.ip() == agent.info.ip);
         if agent.presence == Presence::Lost {
             volumes.extend(for_volumes(state, agent, abandonment));
             machines.extend(ssh.map(|_| for_machine(state, agent, name, abandonment)));
+        } else if agents.silent_seconds(&agent.id).is_some() && has_master {
+            // Its machine runs what is left of the cluster.
+            unsettled.push(format!(
+                "wait until the agent of {name} has connected, as `clusterctl agents` shows. If it doesn't, restart it"
+            ));
         } else if agents.silent_seconds(&agent.id).is_some() {
-            switch_off.push(format!(
+            unsettled.push(format!(
                 "switch {name} off, and keep it off. Then `clusterctl agents off {name}` starts its tasks elsewhere"
             ));
         } else if let Some(ssh) = ssh
@@ -40,8 +46,8 @@ pub fn recovery_steps(state: &State, agents: &ObservedConditions, set_aside: &[S
     }
 
     // Until then, a mirror on another dead machine would count as usable.
-    if !switch_off.is_empty() {
-        return switch_off;
+    if !unsettled.is_empty() {
+        return unsettled;
     }
     volumes.extend(machines);
     volumes
@@ -84,4 +90,44 @@ fn for_machine(state: &State, agent: &Agent, name: &str, abandonment: Abandonmen
         step += &format!(". Then {}", Vec::from_iter(losses.into_iter().map(|loss| loss.cost)).join("; "));
     }
     step
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use base::ids::MasterId;
+    use state::agent_condition::AgentCondition;
+    use state::testing::cluster::TestState;
+    use state::testing::{fixture, master_fixture};
+    use state::{Command, MasterInfo};
+
+    use super::*;
+
+    #[test]
+    fn the_machine_of_the_last_master_is_not_to_be_switched_off_while_its_agent_reconnects() {
+        let mut test = TestState::new(0);
+        let version = "0.7.0+level.19".to_owned();
+        let master =
+            MasterInfo { rpc: ([10, 0, 0, 1], 5050).into(), version, ..master_fixture::info("left") };
+        test.run(Command::SetMaster { id: MasterId(1), info: master });
+        for (name, last) in [("left", 1), ("dead", 2)] {
+            let info = spec::wire::AgentInfo { ip: [10, 0, 0, last].into(), ..fixture::info(name, "") };
+            test.run(Command::RegisterAgent { id: None, info });
+        }
+        test.state.note_lost_masters([[10, 0, 0, 2].into()]);
+
+        let silent =
+            Arc::new(AgentCondition { silent_since: Some(Duration::ZERO), ..AgentCondition::default() });
+        let conditions = test.state.agents.keys().map(|id| (id.clone(), silent.clone())).collect();
+        let steps = recovery_steps(
+            &test.state,
+            &ObservedConditions::new(Arc::new(conditions), Duration::from_secs(9)),
+            &[],
+        );
+
+        assert!(steps[0].starts_with("wait until the agent of left has connected"), "{steps:?}");
+        assert!(steps[1].starts_with("switch dead off"), "{steps:?}");
+    }
 }
