@@ -111,6 +111,20 @@ fn all_paths_follow_the_primary_and_members_keep_their_majority_and_data() -> an
         run("compose exec -T --index 3 db busybox test -e /data/primary")?;
         run("compose run -T db busybox test ! -e /data")?;
         run("compose down -v")?;
-        wait_for("the deletion", || Ok(!run("volumes")?.contains("/shop/db")))
+        wait_for("the deletion", || Ok(!run("volumes")?.contains("/shop/db")))?;
+
+        run("compose up")?;
+        run("compose exec -T --index 1 db busybox touch /data/primary")?;
+        let (db, web) = PROJECT.find("  db:").zip(PROJECT.find("  web:")).context("no db")?;
+        fs::write(&file, [&PROJECT[..db], &PROJECT[web..]].concat())?;
+        run("compose up --remove-orphans")?;
+        assert_eq!(cluster.tasks()?.len(), 1);
+        wait_for("the data that is set aside", || {
+            let api::VolumeCopyList { copies } = cluster.read("/v1/volume-copies")?;
+            Ok(copies.iter().any(|copy| copy.expires_at.is_none()))
+        })?;
+        fs::write(&file, PROJECT)?;
+        assert!(run("compose up").unwrap_err().to_string().contains("earlier members have left data"));
+        Ok(())
     })
 }

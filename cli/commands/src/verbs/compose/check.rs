@@ -35,19 +35,23 @@ pub async fn require_current_agents(master: &MasterClient, services: &[Value]) -
     Ok(())
 }
 
+/// The deployed services that a release removes.
+#[derive(Clone, Copy)]
+pub struct Orphans<'a> {
+    pub apps: &'a [Value],
+    /// Whether the masters can plan their removal together with the other changes.
+    pub are_in_release: bool,
+}
+
 /// Fails with everything for which the masters would reject the project once the orphans are removed, unless an administrator
 /// grants it now.
 pub async fn check(
     master: &MasterClient,
     project: &Project,
     translation: &Translation,
-    orphans: &[&Value],
+    orphans: Orphans<'_>,
     args: &UpArgs,
 ) -> anyhow::Result<()> {
-    let emptied = orphans.iter().copied().map(emptied);
-    let document = |apps: Vec<AppDefinition>| {
-        apps.iter().map(|app| json!(app)).chain(emptied.clone()).collect::<Value>()
-    };
     let stored: BTreeSet<String> =
         deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name).cold_collect();
     let (mut apps, group) = (translation.apps.clone(), compose::translate::group_id(&project.name));
@@ -78,13 +82,13 @@ pub async fn check(
         }
         app.remove_secrets(|name| !stored.contains(name));
     }
-    if let Some(refusal) = refusal_of(master, &document(apps.values().cloned().collect())).await? {
+    if let Some(refusal) = refusal_of(master, apps.values().cloned().collect(), orphans).await? {
         // The masters do not say which app breaks a policy, and judge none while another one is not valid.
         let known = errors.len();
         for (service, mut app) in apps {
             app.dependencies.clear();
             app.dependency_conditions = None;
-            let Some(refusal) = refusal_of(master, &document(vec![app])).await? else { continue };
+            let Some(refusal) = refusal_of(master, vec![app], orphans).await? else { continue };
             errors
                 .extend(refusal.message.lines().map(|line| format!("{}: {line}", place(project, &service))));
         }
@@ -114,8 +118,22 @@ pub fn emptied(app: &Value) -> Value {
     emptied
 }
 
-async fn refusal_of(master: &MasterClient, document: &Value) -> anyhow::Result<Option<ErrorResponse>> {
-    match master.execute(Method::POST, &format!("/v1/plan?{QUERY}"), Some(document)).await {
+async fn refusal_of(
+    master: &MasterClient,
+    apps: Vec<AppDefinition>,
+    orphans: Orphans<'_>,
+) -> anyhow::Result<Option<ErrorResponse>> {
+    let apps = apps.iter().map(|app| json!(app));
+    let planned = if orphans.are_in_release && !orphans.apps.is_empty() {
+        let remove = orphans.apps.iter().map(|app| id_of(app).to_owned()).collect();
+        let release = json!(api::ReleaseDocument { apps: apps.collect(), remove, ..Default::default() });
+        master.execute(Method::PUT, &format!("/v1/release?{QUERY}&dryRun=true"), Some(&release)).await
+    } else {
+        let document: Value = apps.chain(orphans.apps.iter().map(emptied)).collect();
+        master.execute(Method::POST, &format!("/v1/plan?{QUERY}"), Some(&document)).await
+    };
+
+    match planned {
         Ok(()) => Ok(None),
         Err(ClientError::Refused(
             refusal @ ErrorResponse {

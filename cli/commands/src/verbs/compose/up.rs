@@ -251,8 +251,9 @@ impl Up<'_> {
 
     /// Asks the masters whether they would take the apps.
     async fn check(&self, draft: &Draft) -> anyhow::Result<()> {
-        let orphans = Vec::from_iter(&draft.orphans);
-        check::check(self.master, self.project, &draft.translation, &orphans, self.args).await
+        let orphans =
+            check::Orphans { apps: &draft.orphans, are_in_release: self.known.releases.takes_releases };
+        check::check(self.master, self.project, &draft.translation, orphans, self.args).await
     }
 
     fn guards_secret_files(&self) -> bool {

@@ -54,7 +54,11 @@ async fn missed_data(
 ) -> anyhow::Result<Option<String>> {
     let VolumeCopyList { copies } = master.get("/v1/volume-copies").await?;
     let mut copies = copies.iter().filter(|copy| copy.owner == app && copy.expires_at.is_none());
-    if let Some(copy) = copies.find(|copy| copy.paths.iter().any(|path| volumes.contains(path.as_str()))) {
+    // The copy of a member's whole directory names no paths.
+    let is_of_members = |copy: &&api::VolumeCopyInfo| {
+        copy.paths.is_empty() || copy.paths.iter().any(|path| volumes.contains(path.as_str()))
+    };
+    if let Some(copy) = copies.find(is_of_members) {
         return Ok(Some(format!(
             "earlier members have left data, such as {0}. Add --start-empty, and the copies stay for `clusterctl volumes use {0}`",
             copy.id
