@@ -20,6 +20,8 @@ const TUNNEL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for which a request waits for agents to connect, and between two looks.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
 const RETURN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Time for agents that are registering to get their sessions.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// A firewall may forget a connection that is idle for longer. It is enough for the usual interval of mirrors.
 const IDLE_MAX: Duration = Duration::from_secs(75);
 /// The version of the agent protocol from which a tunnel takes further calls.
@@ -66,6 +68,8 @@ impl MasterContext {
             while !have_returned() {
                 sleep(RETURN_CHECK_INTERVAL).await;
             }
+            // A new agent is in the state a moment before it has its session.
+            let _others_keep_coming = timeout(SESSION_TIMEOUT, self.placement_holds.closed()).await;
         };
         let _goes_on_with_those_there = timeout(RETURN_TIMEOUT, waiting).await;
     }
