@@ -5,7 +5,7 @@
 //! at the usual socket.
 
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -109,12 +109,18 @@ impl TestMachine {
     }
 
     /// Removes the containers, whose control groups would otherwise be left on the host.
+    ///
+    /// The Engine finishes the requests of an agent that was killed. It responds with 409 for a container that it is removing, and
+    /// with 404 for one that it has removed since the listing. Both lead to another attempt.
     fn remove_containers(&self) -> anyhow::Result<()> {
-        let all = docker_request(&self.docker_socket(), "GET", "/containers/json?all=true")?;
-        for id in all.as_array().into_iter().flatten().filter_map(|container| container["Id"].as_str()) {
-            docker_request(&self.docker_socket(), "DELETE", &format!("/containers/{id}?force=true"))?;
-        }
-        Ok(())
+        let socket = self.docker_socket();
+        wait_until("the removal of the containers", || {
+            let all = docker_request(&socket, "GET", "/containers/json?all=true")?;
+            for id in all.as_array().into_iter().flatten().filter_map(|container| container["Id"].as_str()) {
+                docker_request(&socket, "DELETE", &format!("/containers/{id}?force=true"))?;
+            }
+            Ok(())
+        })
     }
 
     /// Kills everything that runs on the machine.
@@ -200,7 +206,8 @@ impl SeparateMachines {
         self.wait_for_agents(MACHINES.len())
     }
 
-    /// Starts the master of a machine. One that runs is killed first.
+    /// Starts the master of a machine, and waits until its REST port is open: a client gives up at once if no master's is. One that
+    /// runs is killed first.
     pub fn start_master(&mut self, index: usize) -> anyhow::Result<()> {
         let (mut others, machine) = (self.rpc_addresses(), &mut self.machines[index]);
         others.remove(index);
@@ -213,7 +220,10 @@ impl SeparateMachines {
             false => command.args(["--join", &join_addresses(&others)]),
         };
         machine.master = machine.start("master", &mut command)?;
-        Ok(())
+
+        let address = machine.addresses().http;
+        let master = machine.master.as_mut().context("the machine has no master")?;
+        master.wait_until("the master's port", || Ok(TcpStream::connect(address)?)).map(drop)
     }
 
     /// Starts the agent of a machine, for processes and containers. One that runs is killed first.

@@ -26,8 +26,10 @@ fn fresh_mirror(cluster: &SeparateMachines) -> anyhow::Result<Value> {
     })
 }
 
+/// Returns the time of a mirror's snapshot. Before the first one, the error lets a wait go on.
 fn taken_at(mirror: &Value) -> anyhow::Result<Timestamp> {
-    serde_json::from_value(mirror["takenAt"].clone()).with_context(|| mirror.to_string())
+    let taken_at: Option<Timestamp> = serde_json::from_value(mirror["takenAt"].clone())?;
+    taken_at.with_context(|| format!("no snapshot yet: {mirror}"))
 }
 
 fn kept_copy(cluster: &SeparateMachines, host: &str) -> anyhow::Result<Value> {

@@ -101,7 +101,11 @@ fn of_a_large_change_that_fails_the_app_that_has_failed_comes_first() {
     // Tasks that fit nowhere would end the wait first.
     let run = cluster.run(&["deploy", "-", "--max-failures", "0", "--timeout", "8"], &apps.to_string());
     let run = run.expect_exit(1, &[], &["not complete after 8 s"]);
-    let explained = run.err.lines().filter_map(|line| line.strip_prefix("  /a")?.split_once(" waiting: "));
+    // At that moment the failing app may have a task that runs. It then waits for nothing, and only its failure is named.
+    let explained = run.err.lines().filter_map(|line| {
+        let waits = line.strip_prefix("  /a").and_then(|line| line.split_once(" waiting: "));
+        waits.or_else(|| line.strip_prefix("  a")?.split_once(".instance-"))
+    });
     let mut explained = Vec::from_iter(explained.map(|(number, _)| number));
     explained.dedup();
     assert_eq!((explained.len(), explained[0]), (10, "29"), "{run}");
