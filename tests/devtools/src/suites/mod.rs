@@ -216,7 +216,10 @@ impl TestArgs {
             let names = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
             command.args(names.flat_map(|name| ["--skip", name]));
         }
-        run_command(&mut command)
+
+        // The error leaves out the arguments, whose 4 KB would bury the failed tests' output.
+        let status = command.status().context("cannot run cargo")?;
+        cargo::check_exit(status, format_args!("the run has failed ({status})"))
     }
 
     /// Returns a command that runs the tests of whole clusters whose names contain `name`, and shows their output.
