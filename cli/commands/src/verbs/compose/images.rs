@@ -321,12 +321,17 @@ pub async fn pull(
     ignores_failures: bool,
 ) -> anyhow::Result<()> {
     let translation = compose::translate::images_of(project, services)?;
-    for (service, app) in &translation.apps {
-        if translation.local_images.contains(app.image()) {
-            terminal::print_error(&format!("{service}: skipped, since its image is a local one"));
-            continue;
-        }
-        match pull_image(master, app).await {
+    let (skipped, wanted): (Vec<_>, Vec<_>) =
+        translation.apps.iter().partition(|(_, app)| translation.local_images.contains(app.image()));
+    for (service, _) in skipped {
+        terminal::print_error(&format!("{service}: skipped, since its image is a local one"));
+    }
+
+    // Agents try for a minute to reach a registry that is away. One after another, each service would wait for that long.
+    let pull = async |(service, app)| (service, pull_image(master, app).await);
+    let mut pulls = stream::iter(wanted).map(&pull).buffered(LOOKUPS_MAX);
+    while let Some((service, pulled)) = pulls.next().await {
+        match pulled {
             Ok(ResolvedImage { pin: Some(_), .. }) => terminal::print_error(&format!("{service}: pulled")),
             Ok(_) => local::warn(&format!(
                 "{service}: a pushed image hides the registry's, until `clusterctl images remove IMAGE`"
