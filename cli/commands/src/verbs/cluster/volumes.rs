@@ -425,7 +425,9 @@ async fn finish(
 fn print_place(volume: &VolumeInfo, detach: bool) {
     let place = format!("the volumes of {} are on {}", name_of(volume), volume.host);
     terminal::print(&match activity(volume).as_str() {
-        "" if !detach => format!("{place}; the earlier copy is set aside, and `clusterctl volumes` lists it"),
+        "" if !detach => format!(
+            "{place}; the earlier copy is set aside, and `clusterctl volumes` lists it while its machine is up"
+        ),
         "" => place,
         activity => format!("{place}; {activity}"),
     });
