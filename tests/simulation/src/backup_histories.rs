@@ -27,6 +27,8 @@ struct BackupHistory {
     cluster: TestState,
     snapshots: Vec<BackupSnapshot>,
     saved: Option<State>,
+    /// The state before any volume had a backup. Only the plan of the recovery then keeps their agents from being forgotten.
+    earliest: State,
     /// The state from which the log goes on.
     restored: State,
     epoch: u32,
@@ -43,6 +45,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         cluster: TestState::new(0),
         snapshots: Vec::new(),
         saved: None,
+        earliest: State::default(),
         restored: State::default(),
         epoch: 0,
         has_check_failed: false,
@@ -55,6 +58,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
     let retention = Retention { last, daily, weekly, monthly };
     let settings = BackupSettings { repository: REPOSITORY.into(), retention, ..BackupSettings::default() };
     history.cluster.run(Command::Backup(BackupCommand::Enable(Box::new(settings))));
+    history.earliest = State::restore(history.cluster.state.snapshot()).map_err(|error| error.to_string())?;
     let pause_max = if history.rng.bool() { 40_000_000 } else { 4_000_000 };
     for step in 0..STEPS {
         history.cluster.advance(history.rng.u64(1..pause_max));
@@ -233,6 +237,9 @@ impl BackupHistory {
 
     fn lose_cluster(&mut self) -> Result<(), String> {
         let Some(mut state) = self.saved.clone() else { return Ok(()) };
+        if self.epoch == 0 && self.rng.u32(..3) == 0 {
+            state = self.earliest.clone();
+        }
         crate::replay::check(self.restored.clone(), &mut self.cluster)?;
         state.begin_recovery(String::new(), None);
         self.cluster.state = master::backup::restored_state(state);
