@@ -19,6 +19,8 @@ pub enum Mutant {
     DeleteUnclaimed,
     /// A container in a crash loop serves whenever it runs.
     ServeCrashLoop,
+    /// The task of a run counts as failed when its machine is back after a loss of power.
+    RebootFailsRun,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

@@ -99,6 +99,32 @@ fn runs_have_the_user_of_their_token_or_group_and_are_listed_and_charged() -> an
 }
 
 #[test]
+fn a_colleague_who_uses_the_same_name_changes_neither_a_rerun_nor_what_a_run_has_asked_for()
+-> anyhow::Result<()> {
+    let lab = Lab::start("process")?;
+    let ann = lab.ok("", "token create deploy --name=ann --group=/vision")?;
+    let bob = lab.ok("", "token create deploy --name=bob --group=/vision")?;
+    let hers = "run --name=vision.sweep --array=0-1 --mem=40 --time=00:10:00";
+    lab.expect(&ann, &format!("{hers} -- exit $GANTRY_INDEX"), 1)?;
+    lab.expect(&bob, "run --name=vision.sweep --array=0-1 --mem=50 -- exit 1", 1)?;
+
+    let runs: Vec<Value> = serde_json::from_str(&lab.ok(&ann, "runs --all -o json")?)?;
+    let asked_for = runs.iter().map(|run| json!([run["submitter"], run["mem"], run["timeLimitSeconds"]]));
+    assert_eq!(Value::from_iter(asked_for), json!([["ann", 40, 600], ["bob", 50, null]]));
+
+    let said = lab.expect(&ann, "run --job=vision.sweep --failed", 1)?;
+    ensure!(said.contains("changed by bob after your last run"), "{said}");
+    lab.ok(&ann, &format!("{hers} --failed -- test $GANTRY_INDEX = 1"))?;
+
+    // The saved job is hers again. Bob is told once.
+    for is_news in [true, false] {
+        let said = lab.expect(&bob, "run --job=vision.sweep", 1)?;
+        assert_eq!(said.contains("warning: ann has changed the job"), is_news, "{said}");
+    }
+    Ok(())
+}
+
+#[test]
 fn an_interactive_run_has_a_terminal_and_ends_with_its_command() -> anyhow::Result<()> {
     let image = gantry_tests::TestImage::named("interactive");
     docker::create_image_of_programs(

@@ -280,7 +280,12 @@ impl AgentLoop {
                     if signal == crate::task::Signal::Kill && self.conditions.conditions().is_disk_dead {
                         self.operations.kill_directly(&*runtime, task.clone());
                     }
-                    self.operations.signal(runtime, task, signal);
+                    let word = self.core.stop_cause(&task).filter(|_| signal != crate::task::Signal::Kill);
+                    let cause = word.map(|word| super::stop_cause::StopCause {
+                        word: word.to_owned(),
+                        sandboxes: self.disk.sandboxes().clone(),
+                    });
+                    self.operations.signal(runtime, task, signal, cause);
                 }
             }
             Effect::Remove { task, runtime } => self.remove(task, runtime),
@@ -406,6 +411,9 @@ impl AgentLoop {
             env.entry("PATH".to_owned()).or_insert_with(|| PATH.to_owned());
             // Many programs fail without `HOME`. The files that they keep there are deleted with the sandbox.
             env.entry("HOME".to_owned()).or_insert_with(|| sandbox.display().to_string());
+            if task.run().is_some() {
+                env.entry("OMP_NUM_THREADS".to_owned()).or_insert_with(|| threads_of(&app).to_string());
+            }
             if let Some(servers) = self.resolver.servers_for_commands() {
                 env.entry("GANTRY_DNS".to_owned()).or_insert(servers);
             }
@@ -413,6 +421,9 @@ impl AgentLoop {
         env.extend(secrets.env.clone());
         if real {
             env.extend(devices::variables(&app, &own_devices, kind, self.has_nvidia_gpus));
+            if task.run().is_some() {
+                env.extend(devices::gpu_numbers(&self.leader.info().devices, &own_devices));
+            }
         }
         let resolvers = self.resolver.addresses.clone();
         let reserved_ports = if real { self.reserved_ports() } else { Vec::new() };
@@ -728,4 +739,10 @@ impl AgentLoop {
         });
         self.task_streams.insert(stream, task_stream);
     }
+}
+
+/// Returns the default number of threads for the command of a run. Numerical libraries would start one for each core of the machine.
+/// With several GPUs there usually is a process for each.
+fn threads_of(app: &App) -> u64 {
+    (app.resources().cpus_milli.div_ceil(1000) / u64::from(app.gpus.max(1))).max(1)
 }

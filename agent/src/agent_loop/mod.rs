@@ -19,10 +19,12 @@ mod pre_pulls;
 mod remove_tasks;
 mod runtime_registry;
 mod sandbox_collector;
+mod stop_cause;
 mod task_streams;
 mod task_trees;
 mod task_writes;
 mod timer;
+mod total_use;
 mod volume_users;
 
 use std::collections::{BTreeSet, HashMap};

@@ -29,6 +29,7 @@ use tracing::{debug, info, warn};
 use super::agent_calls::ArrivedCall;
 use super::logs;
 use super::sandbox_collector::{SandboxChange, with_room};
+use super::stop_cause::StopCause;
 use super::task_trees::{fetch_files, fetch_image, prepare_saved_files, seed_volumes};
 use crate::core::AgentIdentity;
 use crate::core::MeasuredMemory;
@@ -383,12 +384,11 @@ impl Operations {
         let events = self.events.clone();
         let watched = task.clone();
         let waiting = async move {
+            let mut sampler = super::total_use::UseSampler::new();
             let event = loop {
-                match saver
-                    .as_ref()
-                    .map_or_else(|| runtime.wait(&watched), |saver| saver.wait().boxed())
-                    .await
-                {
+                let exits =
+                    saver.as_ref().map_or_else(|| runtime.wait(&watched), |saver| saver.wait().boxed());
+                match sampler.until_exit(&*runtime, &watched, exits).await {
                     Ok(mut exit) => {
                         if let Some(disk) = batch_disk {
                             let task = watched.clone();
@@ -424,7 +424,13 @@ impl Operations {
     }
 
     /// Signals a task. SIGKILL is repeated until the task has ended, but not while the last one still waits for Docker.
-    pub(super) fn signal(&mut self, runtime: Arc<dyn Runtime>, task: TaskId, signal: Signal) {
+    pub(super) fn signal(
+        &mut self,
+        runtime: Arc<dyn Runtime>,
+        task: TaskId,
+        signal: Signal,
+        cause: Option<StopCause>,
+    ) {
         if self.is_simulated_and_idle(&*runtime, &task)
             && runtime.signal(&task, signal).now_or_never().is_some()
         {
@@ -439,6 +445,9 @@ impl Operations {
         let signalled = task.clone();
         let call = self.spawn(async move {
             let _guard = task_lock.lock().await;
+            if let Some(cause) = cause {
+                cause.write(&task).await;
+            }
             let _permit = limit.acquire().await;
             match timeout(SIGNAL_TIMEOUT, runtime.signal(&task, signal)).await {
                 Ok(Ok(()) | Err(RuntimeError::NotFound)) => {}

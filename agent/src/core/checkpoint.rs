@@ -133,8 +133,9 @@ impl Core {
             (task.identity, task.term_at) = (checkpoint.identity, checkpoint.term_at);
             (task.devices, task.volumes) = (checkpoint.devices.into(), checkpoint.volumes.map(Box::new));
             task.staged_at = checkpoint.staged_at;
-            task.kill_reason =
-                (!checkpoint.kill_reason.is_empty()).then(|| checkpoint.kill_reason.into_owned().into());
+            if !checkpoint.kill_reason.is_empty() {
+                task.causes_mut().kill_reason = checkpoint.kill_reason.into_owned();
+            }
             (task.report.health, task.report.readiness) = (checkpoint.health, checkpoint.readiness);
             self.insert_task(task, now, |task, cx| restore_task(task, checkpoint.stage, cx));
         }
@@ -199,9 +200,13 @@ fn restore_task(task: &mut LocalTask, stage: TaskStage, cx: &mut TaskContext<'_>
     }
 }
 
+/// The exit codes after SIGKILL and SIGTERM, and the one that Docker gives a container whose end it has not seen.
+const SHUTDOWN_CODES: [i32; 3] = [137, 143, 255];
+
 /// Continues a task according to what its runtime reports. An interrupted launch starts again after its
 /// remains are removed. If the machine was started anew, the task of an app counts as lost and not as failed, whatever its
-/// exit status is, so that a release goes on. The task of a job may have completed its work before. `silence_millis`: for how
+/// exit status is, so that a release goes on. The task of a job may have succeeded or failed before, so it counts as lost
+/// only with an exit status that a shutdown or a loss of power leaves. `silence_millis`: for how
 /// long the agent has had no leader.
 fn reconcile_task(
     task: &mut LocalTask,
@@ -229,6 +234,9 @@ fn reconcile_task(
                         task.lost("It ended when the machine was restarted", true, cx);
                     }
                 } else {
+                    task.causes_mut().is_machine_restart = has_machine_restarted
+                        && exit.code.is_none_or(|code| SHUTDOWN_CODES.contains(&code))
+                        && !crate::mutants::is_enabled(crate::mutants::Mutant::RebootFailsRun);
                     // An earlier run of the agent, or its standby process, has killed it because there was no leader.
                     task.is_isolated |=
                         task.is_kill_requested() && task.isolated_grace_millis(silence_millis).is_some();

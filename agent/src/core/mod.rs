@@ -194,12 +194,16 @@ impl Core {
         if mutants::is_enabled(Mutant::IgnoreKill) {
             return;
         }
-        let KillTask { task: id, grace_millis, notice, reason } = kill;
+        let KillTask { task: id, grace_millis, notice, reason, cause } = kill;
         if self.tasks.contains_key(id) {
             self.update_task(id, now, |task, cx| {
                 // A new leader repeats the order, and does not know the reason.
-                if task.kill_reason.is_none() && !reason.is_empty() {
-                    task.kill_reason = Some(reason.to_string().into());
+                let causes = task.causes_mut();
+                if causes.kill_reason.is_empty() {
+                    causes.kill_reason = reason.to_string();
+                }
+                if causes.stop_cause.is_empty() {
+                    causes.stop_cause = cause.to_string();
                 }
                 task.kill(*grace_millis, *notice, cx);
             });
@@ -513,6 +517,12 @@ impl Core {
     /// The running tasks whose sandboxes have a limit, and the limit in MiB.
     pub fn disk_limits_mib(&self) -> impl Iterator<Item = (&TaskId, u64)> {
         self.tasks.values().filter_map(|task| Some((task.id(), task.disk_limit_mib()?)))
+    }
+
+    /// Returns the [`KillTask::cause`] of a task that is being killed, also for one of its containers.
+    pub(crate) fn stop_cause(&self, id: &TaskId) -> Option<&str> {
+        let cause = &self.tasks.get(&id.of_container(0))?.causes().stop_cause;
+        (!cause.is_empty()).then_some(cause)
     }
 
     /// The definition of the whole task, also for one of its containers.

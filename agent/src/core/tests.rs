@@ -754,7 +754,8 @@ fn the_tasks_of_apps_are_lost_with_their_machine_and_do_not_fail() {
         (task(1), 255, TaskState::Gone),
         // Its work may have been complete before.
         (of_run.clone(), 0, TaskState::Finished),
-        (of_run, 255, TaskState::Failed),
+        (of_run.clone(), 1, TaskState::Failed),
+        (of_run, 255, TaskState::Gone),
     ] {
         let mut core = core();
         core.on_machine_restart();

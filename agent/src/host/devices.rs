@@ -101,6 +101,14 @@ pub fn find(offered: &[Device], ids: &[DeviceId]) -> Result<Vec<Device>, String>
     ids.iter().map(|id| find(id).ok_or_else(|| format!("the agent no longer offers device {id}"))).collect()
 }
 
+/// Returns the variable with the numbers that the GPUs of a task have among the `offered` ones, if it has any.
+pub(crate) fn gpu_numbers(offered: &[Device], own: &[Device]) -> Option<(String, String)> {
+    let gpus = offered.iter().filter(|device| device.kind == GPU).enumerate();
+    let numbers: Vec<String> =
+        gpus.filter(|(_, gpu)| own.contains(gpu)).map(|(number, _)| number.to_string()).collect();
+    (!numbers.is_empty()).then(|| ("GANTRY_GPUS".to_owned(), numbers.join(",")))
+}
+
 /// Returns the variables by which a task finds its devices. They replace those of its app. On a machine with NVIDIA GPUs a
 /// process sees only its own; a container has no others.
 pub fn variables(

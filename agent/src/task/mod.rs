@@ -243,6 +243,8 @@ pub struct Exit {
     pub engine_stopped: bool,
     /// See [`TaskReport::passed`](spec::wire::TaskReport::passed).
     pub passed: Option<u16>,
+    /// What the task has used, if it belongs to a run and was measured.
+    pub used: Option<spec::wire::TotalUse>,
     /// What the other fields do not say, for users. Usually empty: `core::task::exit_outcome` describes those.
     pub message: String,
     /// Why it has failed, if its log says so.
@@ -574,6 +576,11 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// Measures only their memory. Unlike [`Self::usage`], it does not begin a new interval for CPU time.
     async fn memory_bytes(&self, _tasks: &[TaskId]) -> Vec<(TaskId, u64)> {
         Vec::new()
+    }
+
+    /// Reads the memory that a running task has now, and the processor time that it has used so far.
+    async fn use_so_far(&self, _task: &TaskId) -> Option<spec::wire::TotalUse> {
+        None
     }
 
     /// Returns those of the running `tasks` of which the kernel has killed processes because the task used up its

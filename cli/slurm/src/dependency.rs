@@ -7,6 +7,11 @@ use spec::job::Job;
 use crate::rows::rows_of;
 use crate::values::SlurmId;
 
+/// Returns the ids that a `--dependency` names.
+pub fn named_ids(text: &str) -> Vec<SlurmId> {
+    text.split([',', '?', ':']).filter_map(|part| part.trim_end_matches("_*").parse().ok()).collect()
+}
+
 /// Returns the parameters of a job's run, given the runs that its submitter sees.
 pub fn parameters(text: &str, job: &Job, runs: &[RunSummary]) -> anyhow::Result<RunParameters> {
     let after_any = text.contains('?');
@@ -46,15 +51,16 @@ pub fn parameters(text: &str, job: &Job, runs: &[RunSummary]) -> anyhow::Result<
                 .parse()
                 .ok()
                 .with_context(|| format!("--dependency: '{text}' is not the id of a job"))?;
-            let run =
-                runs.iter().filter(|it| it.run.number <= Some(id.number)).max_by_key(|it| it.run.number);
-            let rows = Vec::from_iter(run.into_iter().flat_map(rows_of).filter(|row| row.has_id(&id)));
-            let first = rows.first().with_context(|| {
-                format!("--dependency: there is no job {text}, or it ended more than a day ago")
-            })?;
-            match id.indexes.is_none() && first.summary.run.number == Some(id.number) {
-                true => add(first.summary, until, None),
-                false => rows.iter().for_each(|row| add(row.summary, until, row.indexes.first().copied())),
+            let mut arrays = runs.iter().filter(|it| it.run.array.is_some() && id.indexes.is_none());
+            if let Some(whole) = arrays.find(|it| it.run.number == Some(id.number)) {
+                add(whole, until, None);
+                continue;
+            }
+            let rows = Vec::from_iter(runs.iter().flat_map(rows_of).filter(|row| row.has_id(&id)));
+            ensure!(!rows.is_empty(), "--dependency: there is no job {text}");
+            for row in rows {
+                let index = row.summary.run.array.as_ref().and(row.indexes.first().copied());
+                add(row.summary, until, index);
             }
         }
     }

@@ -11,6 +11,14 @@ use crate::values::WarningSignal;
 pub const LAUNCH_VARIABLE: &str = "GANTRY_SLURM_LAUNCH";
 /// The variable with the GPUs of a task.
 pub const GPUS_VARIABLE: &str = "CUDA_VISIBLE_DEVICES";
+/// The variable that OpenMP, NumPy's libraries and `nproc` read.
+pub(crate) const THREADS_VARIABLE: &str = "OMP_NUM_THREADS";
+/// Has the same value while the job has its default number of threads, which steps and other jobs don't inherit.
+const DEFAULT_THREADS_VARIABLE: &str = "GANTRY_DEFAULT_THREADS";
+/// The directory of the sandbox that the supervisor shares with `srun`.
+pub const JOB_DIRECTORY: &str = "slurm";
+/// Is in that directory once the machines of a job have met.
+pub const ALLOCATION_FILE: &str = "nodes";
 /// The exit code with which a task asks to be requeued.
 pub const REQUEUE_CODE: u8 = 213;
 /// Time from SIGTERM to SIGKILL.
@@ -33,6 +41,8 @@ pub struct ScriptLaunch {
     pub input: Option<String>,
     /// What the machines of the job show each other.
     pub secret: String,
+    /// Whether `variables` are added to those of a login shell.
+    pub needs_login: bool,
 }
 
 /// The patterns of `--output` and `--error`, and `--open-mode`.
@@ -57,7 +67,48 @@ pub fn is_of_job(name: &str) -> bool {
         || ["HOST", "HOSTNAME", "CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES"].contains(&name)
 }
 
+/// Whether the number of threads is the one that Gantry has chosen, and not the user.
+pub(crate) fn has_default_threads(variables: &Variables) -> bool {
+    variables
+        .get(THREADS_VARIABLE)
+        .is_some_and(|threads| variables.get(DEFAULT_THREADS_VARIABLE) == Some(threads))
+}
+
+/// Lets each of so many processes have a thread for each of its CPUs.
+pub(crate) fn set_default_threads(variables: &mut Variables, cpus: u32, processes: u32) {
+    let threads = (cpus / processes.max(1)).max(1).to_string();
+    variables
+        .extend([THREADS_VARIABLE, DEFAULT_THREADS_VARIABLE].map(|name| (name.to_owned(), threads.clone())));
+}
+
+/// Adds to the variables of a process those of its `job` that say what the job is and has. Slurm's `srun` asks the controller for
+/// these, so callers feel free to remove them. Those that only set defaults for steps stay away.
+pub fn recall_job(variables: &mut Variables, job: &Variables) {
+    const ALLOCATED: [&str; 8] = [
+        "SLURM_JOBID",
+        "SLURM_CPUS_ON_NODE",
+        "SLURM_GPUS_ON_NODE",
+        "SLURM_MEM_PER_NODE",
+        "SLURM_NODELIST",
+        "SLURM_NO_REQUEUE",
+        "SLURMD_NODENAME",
+        GPUS_VARIABLE,
+    ];
+    for (name, value) in job {
+        if name.starts_with("SLURM_JOB_") || ALLOCATED.contains(&&**name) {
+            variables.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+    }
+}
+
 impl ScriptLaunch {
+    /// Returns the variables with the times of a job that starts at this second since 1970.
+    pub fn times(&self, start: u64) -> [(String, String); 2] {
+        let end = start + u64::from(self.limit_seconds.unwrap_or(crate::site::UNLIMITED_SECONDS));
+        [("START", start), ("END", end)]
+            .map(|(name, time)| (format!("SLURM_JOB_{name}_TIME"), time.to_string()))
+    }
+
     /// Returns the variables of the script, given those of its task.
     pub fn variables_in(&self, task: &Variables) -> anyhow::Result<Variables> {
         let number = |name: &str| {
@@ -93,11 +144,28 @@ impl ScriptLaunch {
                 .split(' ')
                 .for_each(|name| _ = all.entry(format!("SLURM_{name}")).or_insert(value.to_string()));
         }
-        // CUDA numbers the GPUs that a task sees from 0.
-        let gpus = all.get("SLURM_GPUS_ON_NODE").and_then(|count| count.parse::<u16>().ok());
-        all.extend(gpus.map(|count| {
-            ("SLURM_JOB_GPUS".to_owned(), Vec::from_iter((0..count).map(|n| n.to_string())).join(","))
-        }));
+        if all.contains_key("SLURM_ARRAY_TASK_ID") {
+            all.entry("SLURM_ARRAY_JOB_ID".to_owned()).or_insert(id.to_string());
+        }
+
+        let count = |name: &str| all.get(name).and_then(|count| count.parse::<u32>().ok());
+        let (cpus, gpus) =
+            (count("SLURM_CPUS_ON_NODE").unwrap_or(1), count("SLURM_GPUS_ON_NODE").unwrap_or(0));
+        let tasks =
+            count("SLURM_NTASKS").map_or(1, |all| all.div_ceil(count("SLURM_NNODES").unwrap_or(1).max(1)));
+        if !self.variables.contains_key(THREADS_VARIABLE) {
+            // `torchrun` and Lightning start a process for each GPU.
+            set_default_threads(&mut all, cpus, tasks.max(gpus));
+        }
+        if gpus > 0 {
+            // An agent of 0.6 doesn't say which ones they are.
+            let from_zero = || Vec::from_iter((0..gpus).map(|number| number.to_string())).join(",");
+            all.insert(
+                "SLURM_JOB_GPUS".to_owned(),
+                task.get("GANTRY_GPUS").cloned().unwrap_or_else(from_zero),
+            );
+        }
+
         let host = task.get("HOST").cloned().unwrap_or_default();
         all.extend(
             ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "SLURMD_NODENAME"]

@@ -10,8 +10,10 @@ pub mod hosts;
 pub mod launch;
 pub mod options;
 mod other_options;
+pub mod recorded;
 pub mod reports;
 pub mod rows;
+pub mod scontrol;
 mod shape;
 pub mod sinfo;
 pub mod site;
@@ -23,3 +25,6 @@ pub mod values;
 
 /// The variables of a process.
 pub type Variables = std::collections::BTreeMap<String, String>;
+
+/// The release of Slurm whose behavior is followed. Tools read it to choose their options.
+pub const VERSION: &str = "22.05.8";

@@ -110,7 +110,10 @@ pub struct SubmitOptions {
     /// srun: the command is a file with a command for each task.
     #[arg(long)]
     pub multi_prog: bool,
-    /// srun: must be the job that it runs in.
+    /// srun: run the command once, in a terminal.
+    #[arg(long)]
+    pub pty: bool,
+    /// srun: run in this job of yours.
     #[arg(long)]
     pub jobid: Option<String>,
     /// Time limit; none by default.
@@ -164,6 +167,21 @@ pub struct SubmitOptions {
     /// The script or program, and its arguments.
     #[arg(trailing_var_arg = true)]
     pub command: Vec<String>,
+    /// Set in place of `array` if the job is one index of an array.
+    #[arg(skip)]
+    pub element: Option<ArrayElement>,
+}
+
+/// One index of an array whose indexes have several machines. The masters run no arrays of gangs, so each index is a job, and all
+/// but the first are parts of the first one's run.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ArrayElement {
+    /// The whole array.
+    pub array: JobArray,
+    /// The position of this index.
+    pub position: u32,
+    /// The number of the first one's run, unless this is the first.
+    pub first_number: Option<u64>,
 }
 
 /// Returns what follows `#SBATCH` in the lines before the first command.
@@ -205,7 +223,9 @@ impl SubmitOptions {
             }));
         }
         words.extend_from_slice(arguments);
-        Self::without_unknown(&mut words, &mut unknown)?.unless_unsupported(unknown)
+        let options = Self::without_unknown(&mut words, &mut unknown)?.unless_unsupported(unknown)?;
+        anyhow::ensure!(!options.pty, "--pty needs srun");
+        Ok(options)
     }
 
     /// Reads a command line of `sbatch` only to find its script, so that all that is wrong can be told at once.
@@ -251,10 +271,7 @@ impl SubmitOptions {
 
     fn unless_unsupported(self, mut names: Vec<String>) -> anyhow::Result<Self> {
         names.extend(self.given.rejected());
-        let tip = match self.given.get("pty") {
-            Some(_) => "For a terminal: `clusterctl run --tty -- bash`",
-            None => "Ignoring that could change the result; --help lists the options that work",
-        };
+        let tip = "Ignoring that could change the result; --help lists the options that work";
         let message = format!("Gantry does not support {}. {tip}\n", names.join(", "));
         if names.is_empty() {
             Ok(self)
@@ -285,8 +302,8 @@ impl SubmitOptions {
         );
         let own = job.and_then(|job| job.get("SLURM_JOB_ID"));
         anyhow::ensure!(
-            self.jobid.is_none() || self.jobid.as_ref() == own,
-            "srun cannot enter another job: pass the id from `sacct -o GantryJob` to clusterctl exec"
+            own.is_none() || self.jobid.is_none() || self.jobid.as_ref() == own,
+            "within a job, srun cannot enter another one"
         );
         anyhow::ensure!(
             job.is_none() || self.signal.is_none(),
@@ -295,12 +312,20 @@ impl SubmitOptions {
         Ok(())
     }
 
+    /// Whether a script starts from the environment of a login, as it does when not all variables are passed on.
+    pub(crate) fn needs_login(&self) -> bool {
+        let passes_all = |list: &String| list.split(',').any(|item| item.eq_ignore_ascii_case("ALL"));
+        self.given.get("get-user-env").is_some() || !self.export.as_ref().is_none_or(passes_all)
+    }
+
     /// Returns the variables that `--export` passes on.
     pub fn exported(&self, own: &Variables) -> Variables {
         let items: Vec<&str> = self.export.as_deref().unwrap_or("ALL").split(',').collect();
         let has_all = items.iter().any(|item| item.eq_ignore_ascii_case("ALL"));
         let mut passed = own.clone();
-        passed.retain(|name, _| has_all || ["HOME", "USER"].contains(&&**name) || items.contains(&&**name));
+        passed.retain(|name, _| {
+            has_all || ["HOME", "USER", "LOGNAME", "SHELL"].contains(&&**name) || items.contains(&&**name)
+        });
         let set = items.iter().filter_map(|item| item.split_once('='));
         passed.extend(set.map(|(name, value)| (name.to_owned(), value.to_owned())));
         passed

@@ -7,17 +7,18 @@ use std::collections::BTreeMap;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-/// They change nothing about how a job runs.
-const BOOKKEEPING: &str = "account=/A comment= wckey= mail-user= verbose/v exact external-launcher";
+/// They need no note: they change nothing about how a job runs, or are read by name.
+const BOOKKEEPING: &str =
+    "account=/A comment= wckey= mail-user= verbose/v exact external-launcher get-user-env?";
 /// They affect only speed, the order of the queue or notifications.
 const TUNING: &str = "acctg-freq= accel-bind= clusters=/M contiguous core-spec=/S cores-per-socket= cpu-bind= cpu_bind= cpu-freq= \
-    delay-boot= disable-status/X distribution=/m extra-node-info=/B get-user-env? gpu-bind= gpu-freq= gres-flags= hint= ignore-pbs \
+    delay-boot= disable-status/X distribution=/m extra-node-info=/B gpu-bind= gpu-freq= gres-flags= hint= ignore-pbs \
     kill-on-invalid-dep= licenses=/L mail-type= mem-bind= mpi= network= nice? no-kill?/k ntasks-per-core= ntasks-per-socket= \
     oversubscribe/s prefer= preserve-env/E priority= profile= propagate? reservation= resv-ports? share slurmd-debug= \
     sockets-per-node= spread-job switches= thread-spec= threads-per-core= time-min= tmp= use-min-nodes wait-all-nodes=";
 /// Without them a job would do something else.
 const REJECTED: &str = "batch= bb= bbf= bcast? begin=/b container= container-image= container-mounts= container-workdir= deadline= \
-    epilog= export-file= gid= gpus-per-socket= het-group= hold/H immediate?/I nodefile=/F prolog= pty reboot task-epilog= \
+    epilog= export-file= gid= gpus-per-socket= het-group= hold/H immediate?/I nodefile=/F no-shell prolog= reboot task-epilog= \
     task-prolog= test-only uid= x11?";
 
 fn names(list: &'static str) -> impl Iterator<Item = &'static str> {

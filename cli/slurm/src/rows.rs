@@ -1,6 +1,6 @@
 //! Runs as Slurm's jobs: one row for each run or index, with its state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{RunSummary, RunTaskInfo};
 use base::cold::{ColdCollect, ColdSort};
@@ -93,7 +93,8 @@ pub fn rows_of(summary: &RunSummary) -> Vec<SlurmRow<'_>> {
     else {
         let tasks = node_tasks(summary);
         let ended_it = tasks.iter().find(|task| task.cause.is_some() && run.completed_at.is_some());
-        return vec![row(number, Vec::new(), &*run.status, ended_it.or(tasks.first()).copied())];
+        let index = summary.labels.get("SLURM_ARRAY_TASK_ID").and_then(|index| index.parse::<u32>().ok());
+        return vec![row(number, Vec::from_iter(index), &*run.status, ended_it.or(tasks.first()).copied())];
     };
     let tasks: BTreeMap<_, _> =
         run.tasks.iter().filter_map(|task| Some((task.instance.as_deref()?, task))).cold_collect();
@@ -133,9 +134,27 @@ impl SlurmRow<'_> {
         self.summary.labels.get(&format!("SLURM_{name}")).cloned().unwrap_or_default()
     }
 
+    /// Returns the number of its array, or else its own.
+    pub(crate) fn array_number(&self) -> u64 {
+        self.summary.part_of.or(self.summary.run.number).unwrap_or(0)
+    }
+
+    /// Returns the tasks on its machines, the one with the script first.
+    pub fn tasks(&self) -> Vec<&RunTaskInfo> {
+        match self.task {
+            Some(_) if self.summary.run.array.is_none() => node_tasks(self.summary),
+            task => Vec::from_iter(task),
+        }
+    }
+
+    /// Returns what it has used, once that is known.
+    pub(crate) fn used(&self) -> Option<api::UsedInfo> {
+        if self.summary.run.array.is_some() { self.task?.used } else { self.summary.run.used }
+    }
+
     /// Whether an id stands for it.
     pub fn has_id(&self, id: &SlurmId) -> bool {
-        let is_of_run = self.summary.run.number == Some(id.number);
+        let is_of_run = self.array_number() == id.number;
         match &id.indexes {
             Some(named) => is_of_run && self.indexes.iter().any(|index| named.position_of(*index).is_some()),
             None => is_of_run || self.number == id.number,
@@ -170,18 +189,41 @@ pub struct RowFilter {
     /// Only jobs of these partitions.
     #[arg(short, long, value_delimiter = ',')]
     partition: Vec<String>,
+    /// Only jobs of these accounts.
+    #[arg(short = 'A', long, alias = "accounts", value_delimiter = ',')]
+    account: Vec<String>,
+    /// Only jobs that run on one of these machines.
+    #[arg(short = 'w', long, value_parser = machines)]
+    nodelist: Option<BTreeSet<String>>,
     /// Only jobs in these states.
     #[arg(short = 't', long, alias = "state", value_delimiter = ',', ignore_case = true)]
     pub states: Vec<SlurmState>,
 }
 
+fn machines(list: &str) -> anyhow::Result<BTreeSet<String>> {
+    Ok(crate::hosts::expand(list)?.into_iter().cold_collect())
+}
+
 impl RowFilter {
+    /// Returns the name that all jobs must have, if there is exactly one.
+    pub fn only_name(&self) -> Option<&str> {
+        if let [name] = &self.name[..] { Some(name) } else { None }
+    }
+
     /// Returns the rows that pass.
     pub fn select<'a>(&self, runs: &'a [RunSummary]) -> Vec<SlurmRow<'a>> {
         let passes = |row: &SlurmRow| {
-            let facts =
-                [(&self.user, "JOB_USER"), (&self.name, "JOB_NAME"), (&self.partition, "JOB_PARTITION")];
+            let facts = [
+                (&self.user, "JOB_USER"),
+                (&self.name, "JOB_NAME"),
+                (&self.partition, "JOB_PARTITION"),
+                (&self.account, "JOB_ACCOUNT"),
+            ];
+            let is_on = |hosts: &BTreeSet<String>| {
+                row.tasks().iter().any(|task| task.host.as_ref().is_some_and(|host| hosts.contains(host)))
+            };
             facts.iter().all(|(wanted, name)| wanted.is_empty() || wanted.contains(&row.fact(name)))
+                && self.nodelist.as_ref().is_none_or(is_on)
                 && (self.jobs.is_empty() || self.jobs.iter().any(|id| row.has_id(id)))
                 && (self.states.is_empty()
                     || self.states.iter().any(|state| [row.state, SlurmState::All].contains(state)))

@@ -11,7 +11,7 @@ use crate::options::SubmitOptions;
 use crate::site::{has_feature, satisfies};
 use crate::values::TASKS_MAX;
 
-const MEM_PER_CPU_DEFAULT: u32 = 1024;
+pub(crate) const MEM_PER_CPU_DEFAULT: u32 = 1024;
 
 /// All machines of a job reserve the same.
 #[derive(Clone, Copy, Debug)]

@@ -11,6 +11,16 @@ use crate::hosts;
 pub(crate) const DEFAULT_PARTITION: &str = "default";
 const NESTING_MAX: usize = 16;
 
+/// A year, which Slurm also takes for the end of a job without a limit.
+pub(crate) const UNLIMITED_SECONDS: u32 = 365 * 86_400;
+
+/// The fields of a job that a `--qos` sets.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Qos {
+    pub(crate) priority: i32,
+    pub(crate) queue_priority: i32,
+}
+
 /// The cluster, as a submitter sees it.
 #[derive(Debug, Default)]
 pub struct Site {
@@ -33,6 +43,12 @@ impl Site {
         all
     }
 
+    /// Returns the names of the partitions, the default first, also if that is not defined.
+    pub(crate) fn partition_names(&self) -> Vec<&str> {
+        let undefined = self.default_partition().is_none().then_some(DEFAULT_PARTITION);
+        undefined.into_iter().chain(self.partitions().into_iter().map(|(name, _)| name)).collect()
+    }
+
     pub(crate) fn default_partition(&self) -> Option<&str> {
         let all = entries(self.policy.partitions.as_ref());
         let (_, value) = all.iter().find(|(name, _)| *name == DEFAULT_PARTITION)?;
@@ -51,12 +67,29 @@ impl Site {
         self.agents.iter().flatten().filter(is_selected).collect()
     }
 
-    /// Returns the priority of a `--qos`; `None` if the site defines none.
-    pub(crate) fn priority_of(&self, qos: &str) -> anyhow::Result<Option<i32>> {
+    /// Returns the time limit of a job that `asked` for so many seconds, where 0 is none.
+    pub(crate) fn time_limit(&self, asked: Option<u32>) -> anyhow::Result<Option<u32>> {
+        let PolicyInfo { default_run_seconds: default, max_run_seconds: max, .. } = self.policy;
+        match (asked, max) {
+            // The masters would apply the default to a job without a limit.
+            (Some(0), _) => Ok(max.or(default.map(|_| UNLIMITED_SECONDS))),
+            (Some(seconds), Some(max)) if seconds > max => bail!(
+                "Requested time limit is invalid: jobs of your group may take at most {}",
+                crate::values::duration(Some(max.into()), false)
+            ),
+            _ => Ok(asked.or(default).into_iter().chain(max).min()),
+        }
+    }
+
+    /// Returns what a `--qos` means; `None` if the site defines none.
+    pub(crate) fn priority_of(&self, qos: &str) -> anyhow::Result<Option<Qos>> {
         let all = entries(self.policy.qos.as_ref());
         match all.iter().find(|(name, _)| *name == qos) {
-            Some((_, priority)) => Ok(Some(priority.parse()?)),
-            None if qos == "normal" => Ok(Some(0)),
+            Some((_, value)) => Ok(Some(match value.strip_prefix("queue:") {
+                Some(rank) => Qos { queue_priority: rank.parse()?, priority: 0 },
+                None => Qos { priority: value.parse()?, queue_priority: 0 },
+            })),
+            None if qos == "normal" => Ok(Some(Qos::default())),
             None if all.is_empty() => Ok(None),
             None => bail!(
                 "invalid qos {qos}: this cluster has {}",

@@ -8,7 +8,7 @@ use spec::job::ArrayIndexes;
 
 use crate::Variables;
 use crate::hosts::{self, compress, counts, divide};
-use crate::launch::{GPUS_VARIABLE, is_of_job};
+use crate::launch::{GPUS_VARIABLE, has_default_threads, is_of_job, set_default_threads};
 use crate::options::SubmitOptions;
 use crate::values::TASKS_MAX;
 
@@ -177,6 +177,16 @@ pub fn tasks_of(
             let mut variables = common.clone();
             set(&mut variables, "PROCID", &rank);
             set(&mut variables, "LOCALID", &local);
+            if has_default_threads(&variables) {
+                let of_job = || number(job, "NTASKS").map_or(node.cpus / share.tasks, |_| 1);
+                let cpus = options
+                    .cpus_per_task
+                    .map(u32::from)
+                    .or(number(job, "CPUS_PER_TASK"))
+                    .unwrap_or_else(of_job);
+                let gpus = share.gpus.as_ref().unwrap_or(&node.gpus).len() as u32;
+                set_default_threads(&mut variables, cpus, gpus / share.tasks);
+            }
             // Unless the step asks for GPUs, a script may have chosen among those of its own machine.
             if !node.gpus.is_empty() && (share.gpus.is_some() || share.node > 0) {
                 let gpus = share.gpus.as_ref().unwrap_or(&node.gpus);

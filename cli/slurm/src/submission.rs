@@ -8,12 +8,18 @@ use api::AgentDetails;
 use base::cold::{ColdCollect, ColdSort};
 use base::ids::{GroupId, JobId};
 use spec::app::EnvValue;
-use spec::job::{Job, JobConstraint, JobOperator, NUMBERED_LABEL, Notice, NoticeSignal, TEMPORARY_LABEL};
+use spec::job::{
+    Job, JobConstraint, JobOperator, NUMBERED_LABEL, Notice, NoticeSignal, PART_OF_LABEL, RECORDED_LABEL,
+    RoleSpec, TEMPORARY_LABEL,
+};
 use spec::limits::{NOTICE_SECONDS_MAX, PATTERN_TEXT_BYTES_MAX};
 
 use crate::Variables;
-use crate::launch::{GRACE_SECONDS, LAUNCH_VARIABLE, OutputFiles, REQUEUE_CODE, ScriptLaunch, is_of_job};
-use crate::options::SubmitOptions;
+use crate::launch::{
+    ALLOCATION_FILE, GRACE_SECONDS, JOB_DIRECTORY, LAUNCH_VARIABLE, OutputFiles, REQUEUE_CODE, ScriptLaunch,
+    THREADS_VARIABLE, has_default_threads, is_of_job,
+};
+use crate::options::{ArrayElement, SubmitOptions};
 use crate::shape::{Shape, allowed};
 use crate::site::{DEFAULT_PARTITION, Site};
 use crate::values::gpu_item;
@@ -27,7 +33,7 @@ const LAUNCH_BYTES_MAX: usize = 127 << 10;
 pub const NO_REQUEUE: &str = "SLURM_NO_REQUEUE";
 
 /// Who submits a job, and where.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct SubmitOrigin {
     /// The name that lists show. It grants nothing.
     pub user: String,
@@ -97,7 +103,7 @@ pub fn job_at(
     let Shape { nodes, cpus, mem, gpus, .. } = shape;
     ensure!(
         nodes == 1 || options.array.is_none(),
-        "--array cannot be combined with several machines: submit a job for each index"
+        "an array with several machines is submitted index by index"
     );
     ensure!(
         nodes <= spec::limits::GANG_HOSTS_MAX,
@@ -145,8 +151,13 @@ pub fn job_at(
     let command =
         options.command.first().map(|path| Path::new(&origin.directory).join(path).display().to_string());
     let mut launch = launch_of(options, script, origin)?;
-    let throttle = options.array.as_ref().and_then(|array| Some(array.max_parallel?.to_string()));
-    let limit = crate::reports::duration(launch.limit_seconds.map(u64::from), false);
+    launch.limit_seconds = site.time_limit(options.time)?;
+    let array = options.array.as_ref().or(options.element.as_ref().map(|element| &element.array));
+    let per_node = options.given.get("gpus_per_node").map(|gpus| format!("gres:gpu:{gpus}"));
+    let per_node = options.given.get("gres").map(|gres| format!("gres:{gres}")).or(per_node);
+    let throttle = array.and_then(|array| Some(array.max_parallel?.to_string()));
+    let limit = crate::values::duration(launch.limit_seconds.map(u64::from), false);
+    let export = options.export.as_deref().filter(|export| launch.script.is_some() && *export != "ALL");
     let facts = [
         ("JOB_NAME", Some(name)),
         ("JOB_USER", Some(&origin.user)),
@@ -161,7 +172,12 @@ pub fn job_at(
         ("CLUSTER_NAME", options.given.get("clusters").or(Some("gantry"))),
         ("SUBMIT_DIR", Some(&origin.directory)),
         ("SUBMIT_HOST", origin.variables.get("SLURM_SUBMIT_HOST").map(String::as_str)),
+        ("EXPORT_ENV", export),
+        ("GET_USER_ENV", (launch.needs_login || export.is_some()).then_some("1")),
         // Slurm has none of the following.
+        ("COMMENT", options.given.get("comment")),
+        ("TRES_PER_NODE", per_node.as_deref()),
+        ("REQ_NODES", options.nodelist.as_deref()),
         ("COMMAND", command.as_deref()),
         ("WORK_DIR", Some(&launch.directory)),
         ("STDOUT", launch.files.output.as_deref()),
@@ -172,6 +188,7 @@ pub fn job_at(
     ];
     let facts =
         facts.map(|(name, value)| (name, value.map(str::to_owned))).into_iter().chain(shape.facts(options));
+    let facts = facts.chain(options.element.iter().flat_map(facts_of_element));
     let facts: Variables =
         facts.filter_map(|(name, value)| Some((format!("SLURM_{name}"), value?))).collect();
     launch.variables.extend(facts.clone());
@@ -188,14 +205,16 @@ pub fn job_at(
     )?;
     job.description = Some(name.to_owned());
     job.labels = facts;
+    job.labels.insert(RECORDED_LABEL.to_owned(), crate::recorded::packed(&job.labels));
+    if let Some(first) = options.element.as_ref().and_then(|element| element.first_number) {
+        job.labels.insert(PART_OF_LABEL.to_owned(), first.to_string());
+    }
     job.labels.extend([TEMPORARY_LABEL, NUMBERED_LABEL].map(|label| (label.to_owned(), "true".to_owned())));
     job.array.clone_from(&options.array);
-    job.priority = priority.unwrap_or(0);
+    let priority = priority.unwrap_or_default();
+    (job.priority, job.queue_priority) = (priority.priority, priority.queue_priority);
     if nodes > 1 {
-        let port = MEETING_PORTS.start + origin.nonce % (MEETING_PORTS.end - MEETING_PORTS.start);
-        job.roles = serde_json::from_value(
-            serde_json::json!([{"name": "node", "instances": nodes, "portDefinitions": [{"port": port}]}]),
-        )?;
+        job.roles = roles_of(nodes, origin.nonce)?;
     }
     // A supervisor of 0.5 would run one task, and has to fail instead.
     let since = if nodes > 1 || shape.tasks > Some(1) || launch.input.is_some() { " --steps" } else { "" };
@@ -230,6 +249,36 @@ pub fn job_at(
     Ok(job)
 }
 
+/// Returns Slurm's variables for one index of an array, without `SLURM_`.
+fn facts_of_element(element: &ArrayElement) -> [(&'static str, Option<String>); 6] {
+    let indexes = element.array.all_indexes();
+    let numbers = [
+        ("ARRAY_JOB_ID", element.first_number),
+        ("ARRAY_TASK_ID", Some(indexes.at(element.position).into())),
+        ("ARRAY_TASK_COUNT", Some(indexes.count().into())),
+        ("ARRAY_TASK_MIN", Some(indexes.at(0).into())),
+        ("ARRAY_TASK_MAX", Some(indexes.at(u32::MAX).into())),
+        ("ARRAY_TASK_STEP", Some((indexes.at(1) - indexes.at(0)).max(1).into())),
+    ];
+    numbers.map(|(name, number)| (name, number.map(|number| number.to_string())))
+}
+
+/// Returns the role of a job's machines. Its health check ends nothing: it lets the masters say why machines have not met.
+fn roles_of(nodes: u32, nonce: u64) -> anyhow::Result<Vec<RoleSpec>> {
+    let port = MEETING_PORTS.start + nonce % (MEETING_PORTS.end - MEETING_PORTS.start);
+    let have_met = format!(
+        r#"[ -e "$MESOS_SANDBOX/{JOB_DIRECTORY}/{ALLOCATION_FILE}" ] ||
+            {{ echo "the machines of the job have not met at $GANTRY_MAIN_HOST:{port}: does a firewall block that port?"; exit 1; }}"#
+    );
+    let check = serde_json::json!({
+        "protocol": "COMMAND", "command": {"value": have_met},
+        "gracePeriodSeconds": 0, "intervalSeconds": 15, "timeoutSeconds": 10, "maxConsecutiveFailures": 0,
+    });
+    let role = serde_json::json!({"name": "node", "instances": nodes, "portDefinitions": [{"port": port}], "healthChecks": [check]});
+    let job = serde_json::json!({"id": "a", "run": {"cpus": 1, "mem": 32, "disk": 0, "cmd": "true"}, "roles": [role]});
+    Ok(spec::job::create(&job)?.roles)
+}
+
 /// Keeps a job on the `only` machines, or else away from the `others`.
 fn constraints(only: &[&str], others: &[&str]) -> Vec<JobConstraint> {
     let pattern = |hosts: &[&str]| hosts.join("|").replace('.', "\\.");
@@ -261,10 +310,18 @@ fn launch_of(
     let mut files = OutputFiles::from(options);
     if script.is_some() {
         files.output.get_or_insert_with(|| {
-            if options.array.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" }.to_owned()
+            if options.array.is_some() || options.element.is_some() {
+                "slurm-%A_%a.out"
+            } else {
+                "slurm-%j.out"
+            }
+            .to_owned()
         });
     }
     let mut own = origin.variables.clone();
+    if has_default_threads(&own) {
+        own.remove(THREADS_VARIABLE);
+    }
     // Colleagues can read a job's variables.
     own.retain(|name, _| !is_of_job(name) && name != "CLUSTERCTL_TOKEN");
     let chdir =
@@ -292,6 +349,7 @@ fn launch_of(
         arguments,
         input: options.input.clone().filter(|name| script.is_some() && name != "none"),
         secret: String::new(),
+        needs_login: script.is_some() && options.needs_login(),
         script,
         directory: chdir.unwrap_or_else(|| origin.directory.clone()),
         variables: options.exported(&own),

@@ -8,11 +8,12 @@ use spec::job::Job;
 use crate::Variables;
 use crate::hosts::{compress, expand};
 use crate::options::SubmitOptions;
-use crate::reports::{LocalClock, Sacct, duration};
+use crate::reports::{LocalClock, Sacct};
 use crate::rows::index_ranges;
 use crate::site::{Site, satisfies};
 use crate::step::{JobNode, lay_out, tasks_of};
 use crate::submission::{SubmitOrigin, job_at, job_of};
+use crate::values::duration;
 use crate::values::{array, seconds};
 
 fn submit(directives: &str, variables: &[(&str, &str)], arguments: &str) -> anyhow::Result<Job> {
@@ -95,7 +96,7 @@ fn each_index_of_a_stopped_array_has_its_own_state() {
     let sacct = |options: &str| {
         Sacct::parse_from(format!("sacct -nP {options}").split(' ')).lines(&runs, clock).unwrap()
     };
-    assert_eq!(sacct("-o state"), ["COMPLETED", "TIMEOUT", "NODE_FAIL", "FAILED", "CANCELLED"]);
+    assert_eq!(sacct("-o state -S now-3days"), ["COMPLETED", "TIMEOUT", "NODE_FAIL", "FAILED", "CANCELLED"]);
     assert_eq!(sacct("-o jobid,end -j 9 -S now-3days"), ["7_2|1970-01-02T01:00:00"]);
     assert!(sacct("-S now-2hours").is_empty());
 }

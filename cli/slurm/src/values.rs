@@ -6,9 +6,20 @@ use serde::{Deserialize, Serialize};
 use spec::job::{ArrayIndexes, JobArray, NoticeSignal};
 
 /// Lists have a row for each index.
-const INDEXES_MAX: u32 = 100_000;
+pub(crate) const INDEXES_MAX: u32 = 100_000;
 /// `srun` has a connection for each task.
 pub(crate) const TASKS_MAX: u32 = 10_000;
+
+/// Writes seconds as Slurm does. `is_short` leaves out hours that are 0.
+pub(crate) fn duration(seconds: Option<u64>, is_short: bool) -> String {
+    let Some(all) = seconds else { return "UNLIMITED".to_owned() };
+    match [all / 86_400, all / 3600 % 24, all / 60 % 60, all % 60] {
+        [0, 0, minutes, seconds] if is_short => format!("{minutes}:{seconds:02}"),
+        [0, hours, minutes, seconds] if is_short => format!("{hours}:{minutes:02}:{seconds:02}"),
+        [0, hours, minutes, seconds] => format!("{hours:02}:{minutes:02}:{seconds:02}"),
+        [days, hours, minutes, seconds] => format!("{days}-{hours:02}:{minutes:02}:{seconds:02}"),
+    }
+}
 
 /// Reads `M`, `M:S`, `H:M:S`, `D-H`, `D-H:M` or `D-H:M:S` as seconds.
 pub fn seconds(text: &str) -> Option<u32> {

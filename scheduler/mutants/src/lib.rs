@@ -195,6 +195,18 @@ pub enum Mutant {
     ResumeWithoutVariables,
     /// The latest run is resumed, whichever is named.
     ResumeLatestRun,
+    /// A resumed run gets the latest definition of its job, and not that of the run that it continues.
+    ResumeLatestDefinition,
+    /// The change of a job is not recorded, so failed indexes are repeated with a colleague's definition.
+    MissJobChange,
+    /// An elastic run starts with whatever it has, also below its minimum.
+    ShrinkBelowMinimum,
+    /// An elastic run takes spare capacity beyond the maximum of its group.
+    GrowOverQuota,
+    /// The results of the task that has lost the race for its index stay listed.
+    KeepBothResults,
+    /// The end of an array leaves no record.
+    UnrecordedArray,
     /// A leader resolves alerts before the agents have connected to it.
     ResolveUnseen,
     /// A task is charged only for the day on which it ends.

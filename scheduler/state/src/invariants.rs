@@ -44,6 +44,7 @@ pub fn broken_invariants(state: &State) -> Vec<String> {
     check_deployments(state, &mut found);
     state.jobs.iter().for_each(|(id, entry)| check_job(state, id, entry, &mut found));
     state.runs.iter().for_each(|(id, run)| check_run(state, id, run, &mut found));
+    require(&mut found, state.history.is_bounded(), || "the history of runs is too large".to_owned());
     check_dependents(state, &mut found);
     check_trust(state, &mut found);
     check_access(state, &mut found);
@@ -111,6 +112,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         holdings,
         queue_counters: _,
         usage: _,
+        history: _,
         group_releases: _,
         expiries: _,
         ingress_pages: _,
@@ -291,8 +293,14 @@ fn check_task(state: &State, id: &TaskId, task: &Task, found: &mut Vec<String>) 
 fn run_definition(run: &Run, task: &Task) -> Option<Arc<App>> {
     if let Some(array) = &run.info.array {
         let position = run.info.position_of(&task.id);
-        let id = run.info.task_id(position, array.running.get(&position)?.tasks);
-        return (id == task.id).then(|| run.definition_of(&id).into());
+        let is_right = match array.running.get(&position) {
+            Some(attempts) => {
+                let first = attempts.tasks - u32::from(attempts.has_backup_task);
+                (first..=attempts.tasks).contains(&task.id.incarnation)
+            }
+            None => run.is_overtaken(&task.id) && task.goal != Goal::Running,
+        };
+        return is_right.then(|| run.definition_of(&task.id).into());
     }
     let rank = task.identity.as_ref().map_or(0, |identity| identity.rank);
     let definition = match (&run.gang, &task.identity) {
@@ -615,7 +623,7 @@ fn check_deployments(state: &State, found: &mut Vec<String>) {
 
 fn check_job(state: &State, id: &JobId, entry: &JobEntry, found: &mut Vec<String>) {
     require(found, entry.job.id == *id, || format!("job {id} is stored under a wrong key"));
-    require(found, entry.planned_until <= state.now && entry.last_start <= state.now, || {
+    require(found, entry.planned_until.max(entry.last_start).max(entry.changed_at) <= state.now, || {
         format!("job {id} has a time later than that of the state")
     });
     let ended = entry.ended_runs();
@@ -643,7 +651,9 @@ fn check_run(state: &State, id: &RunId, run: &Run, found: &mut Vec<String>) {
     });
     if let Some(array) = &run.info.array {
         let tasks = state.tasks_of_run(id).count();
-        require(found, tasks == array.running.len() && tasks <= array.parallel as usize, || {
+        let undecided = state.tasks_of_run(id).filter(|task| !run.is_overtaken(&task.id));
+        let indexes = BTreeSet::from_iter(undecided.map(|task| task.id.instance.uuid));
+        require(found, indexes.len() == array.running.len() && tasks <= array.parallel as usize, || {
             format!(
                 "array {id} has {tasks} tasks for {} indexes, and may have {}",
                 array.running.len(),
@@ -659,6 +669,11 @@ fn check_run(state: &State, id: &RunId, run: &Run, found: &mut Vec<String>) {
         let mut known = open.chain(followers()).chain(array.queued.iter()).chain(array.failed.iter());
         require(found, known.all(|position| position < array.next && seen.insert(position)), || {
             format!("an index of array {id} is in two states")
+        });
+    }
+    if let Some(role) = run.elastic_role() {
+        require(found, role.range.contains(&role.size), || {
+            format!("run {id} is outside of its range: {role:?}")
         });
     }
     if let Some(gang) = &run.gang {

@@ -74,6 +74,25 @@ pub(crate) const JOB_RUNS_MAX: usize = 1000;
 /// Ended runs that are kept of a job: as many successful ones, and as many others.
 pub(crate) const RUNS_KEPT_MAX: usize = 20;
 
+/// Further ended runs that are kept of a job because their checkpoints can still be resumed. Each has its definition. The oldest goes
+/// first, and its checkpoint can then only be fetched.
+pub(crate) const RESUMABLE_RUNS_MAX: usize = 200;
+
+/// Number of the latest changes of its size that an elastic run keeps.
+pub(crate) const SIZE_CHANGES_KEPT_MAX: usize = 200;
+
+/// Days after which the short record of an ended run may go.
+pub const RUN_RECORD_DAYS: u64 = 31;
+
+/// Short records of ended runs, of all groups together. Beyond, the top-level group whose records take the most space loses its oldest.
+pub(crate) const RUN_RECORDS_MAX: usize = 100_000;
+
+/// Their size, likewise. A record has a few hundred bytes, and up to 100 times as much with many tasks.
+pub(crate) const RUN_RECORDS_BYTES_MAX: usize = 48 << 20;
+
+/// Tasks that the short record of a run lists: those that failed first, then those with the most memory.
+pub(crate) const RECORDED_TASKS_MAX: usize = 100;
+
 /// Ended attempts that are kept of a run. The oldest goes first.
 pub(crate) const ATTEMPTS_KEPT_MAX: usize = 20;
 

@@ -155,6 +155,7 @@ fn job_entry(job: &Job) -> JobEntry {
         failures: EndedRuns::default(),
         skipped: Default::default(),
         saved_by: Default::default(),
+        changed_at: Timestamp::default(),
     }
 }
 
@@ -375,7 +376,7 @@ fn an_app_whose_next_task_gets_another_port_says_so_and_names_the_srv_record() {
     for part in [
         "31000</code> if it listens on <code>$PORT0</code>. Ports change",
         "see <code>_web._tcp.marathon.mesos</code> (SRV)",
-        "<a href=\"/docs/service-discovery#which-port\">",
+        "<a href=\"/docs/networking#which-port\">",
     ] {
         assert!(html.contains(part), "{part} is missing in {html}");
     }

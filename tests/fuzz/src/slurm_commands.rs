@@ -42,6 +42,8 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
         "srun\n-n3\n-wn[1-1]\nfile\n\n0,2 a %t\n* b %o",
         "sinfo\n-o%9P %C",
         "squeue\n-o%.18i|%9T\n-j1,2_[3-4]",
+        "squeue\n-OJobID:.6|,tres-alloc\n-wn[1-2]",
+        "sinfo\n-R\n-tdown\n-nn1",
         "sacct\n-oJobID%-3,state\n-Snow-2days",
     ];
     examples.map(Vec::from).into()

@@ -88,6 +88,11 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::DropReadableCheckpoint), 40),
     (SimMutant::Master(MasterMutant::ResumeWithoutVariables), 40),
     (SimMutant::Master(MasterMutant::ResumeLatestRun), 80),
+    (SimMutant::Master(MasterMutant::ResumeLatestDefinition), 40),
+    (SimMutant::Master(MasterMutant::UnrecordedArray), 60),
+    (SimMutant::Master(MasterMutant::ShrinkBelowMinimum), 20),
+    (SimMutant::Master(MasterMutant::GrowOverQuota), 20),
+    (SimMutant::Master(MasterMutant::KeepBothResults), 20),
     (SimMutant::Master(MasterMutant::CloseLastDoor), 20),
     (SimMutant::Master(MasterMutant::PartUnmounted), 20),
     (SimMutant::Master(MasterMutant::MissAppChanges), 20),
@@ -118,6 +123,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::ConfuseChannels), 20),
     (SimMutant::Master(MasterMutant::ResolveUnseen), 20),
     (SimMutant::Master(MasterMutant::ChargeLastDay), 5),
+    (SimMutant::Master(MasterMutant::MissJobChange), 5),
     (SimMutant::Master(MasterMutant::ReuseRunNumber), 1),
     (SimMutant::Master(MasterMutant::CollectUsedTree), 5),
     (SimMutant::Master(MasterMutant::AcceptStaleCheckpoint), 5),
@@ -129,6 +135,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Agent(AgentMutant::ForgetFence), 5),
     (SimMutant::Agent(AgentMutant::DeleteUnclaimed), 5),
     (SimMutant::Agent(AgentMutant::ServeCrashLoop), 120),
+    (SimMutant::Agent(AgentMutant::RebootFailsRun), 40),
 ];
 
 /// Whether the workloads catch a mutant, or else the clients and the histories.
@@ -171,6 +178,7 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | DropReadableCheckpoint
                 | ResumeWithoutVariables
                 | ResumeLatestRun
+                | ResumeLatestDefinition
                 | CloseLastDoor
                 | PartUnmounted
                 | MissAppChanges
@@ -181,7 +189,7 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | StaleMaintenance
                 | SharedApiHost
                 | ForgetTraefik
-        )
+        ) | SimMutant::Agent(AgentMutant::RebootFailsRun)
     )
 }
 

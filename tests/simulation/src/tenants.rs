@@ -84,6 +84,12 @@ fn job_definition(id: &JobId, rng: &mut Rng) -> Arc<Job> {
         document["run"]["restart"]["scope"] = json!("JOB");
         document["run"]["notice"] = json!({"signal": "SIGUSR1", "seconds": 1});
         document["roles"] = json!([{"name": "worker", "instances": rng.u32(2..=3)}]);
+        if rng.bool() {
+            document["roles"][0]["maxInstances"] = json!(rng.u32(3..=8));
+            document["roles"][0]["growAfterSeconds"] = json!(1);
+        }
+    } else if rng.u32(0..4) == 0 {
+        document["array"] = json!({"indexes": "0-5", "backupTasks": true});
     }
     Arc::new(spec::job::create(&document).expect("a valid job"))
 }

@@ -42,6 +42,8 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
         )?;
         add(&format!("{id} --job {id} --name {cmd}"))?;
     }
+    // Only the failure of a job that starts by itself is a problem.
+    cluster.request_ok("POST", "/v1/jobs/bad/schedules", &json!({"id": "rare", "cron": "0 0 29 2 *"}))?;
     cluster.run("notify silence bad --for 1h")?;
     for id in ["bad", "shop.good"] {
         cluster.request_ok("POST", &format!("/v1/jobs/{id}/runs"), &json!({}))?;

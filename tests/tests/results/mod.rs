@@ -1,5 +1,6 @@
 //! Results and checkpoints in the store: what is left of a run without its client, its sandboxes or its machine.
 
+mod elastic;
 mod pytorch;
 mod resuming;
 

@@ -95,6 +95,42 @@ fn a_run_keeps_all_its_work_through_an_eviction_and_a_stop() -> anyhow::Result<(
     ensure!(run(1, &format!("run --job rates {earlier}"))?.contains("r7\nr7\n"));
     ensure!(run(1, &format!("run --job rates {earlier}"))?.contains("has taken it over"));
     ensure!(run(1, "run --job rates --resume --env RATE=8")?.contains("r7\nr7\nr8\n"));
+
+    // The printed command continues with the files and the command of its own run, and a new command replaces them.
+    let fit = |rate: &str, options: &str| {
+        fs::write(cluster.path("code/rate"), rate)?;
+        run(
+            1,
+            &format!(
+                "run --name fit --retries 0 --workdir code --checkpoint c{options} -- ! mkdir -p c; echo {rate}=$(cat rate) >> c/n; cat c/n; exit 1"
+            ),
+        )
+    };
+    let said = fit("fast", "")?;
+    fit("slow", "")?;
+    let advice =
+        said.lines().find_map(|line| line.split_once("its checkpoint: clusterctl ")).context(said.clone())?;
+    ensure!(run(1, advice.1)?.contains("fast=fast\nfast=fast\n"));
+    ensure!(fit("new", " --resume")?.contains("fast=fast\nfast=fast\nnew=new\n"));
+
+    // A success keeps its checkpoint beside its results, and a run stays listed while it has results.
+    let said = run(
+        0,
+        "run --checkpoint c --collect out --collect-to kept -- ! mkdir c; echo last > c/n; touch out",
+    )?;
+    let advice =
+        said.lines().find_map(|line| line.split_once("checkpoint: clusterctl ")).context(said.clone())?;
+    run(0, &format!("{} --to kept", advice.1))?;
+    assert_eq!(read("kept/c/n")?, "last\n");
+    let first = run(0, "run --name many --keep 1h --no-wait -- echo first")?;
+    run(0, "attach many")?;
+    for _ in 0..21 {
+        run(0, "run --job many")?;
+    }
+    ensure!(
+        run(0, "runs many")?.contains(first.trim())
+            && run(0, &format!("logs {}", first.trim()))?.contains("first")
+    );
     Ok(())
 }
 

@@ -21,7 +21,7 @@ refused 'only sbatch' clusterctl run ./train.sbatch
 refused 'only sbatch' clusterctl run --workdir . -- bash train.sbatch
 refused --dependency sbatch --dependency afterok:1 train.sbatch
 refused '--begin, --hold' sbatch --hold --begin 20:00 train.sbatch
-refused 'run --tty' srun --pty bash
+refused 'needs srun' sbatch --pty train.sbatch
 refused 'no machine other' sbatch -x other train.sbatch
 refused 'no machine other' srun -w other true
 refused 'no machine that' sbatch -x 'node[1-2]' train.sbatch

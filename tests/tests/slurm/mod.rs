@@ -1,7 +1,7 @@
 //! Slurm's commands: their output beside that of Debian's Slurm, and the workflow tools that call them.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use serde_json::Value;
 /// Scripts, each with what it prints under Debian's Slurm.
 const CALLS: [&str; 2] = [include_str!("calls.sh"), include_str!("calls.txt")];
 const SCRIPTS: [&str; 2] = [include_str!("scripts.sh"), include_str!("scripts.txt")];
+const QUESTIONS: [&str; 2] = [include_str!("questions.sh"), include_str!("questions.txt")];
 const MPICH: [packages::PackagedProgram; 1] = [("mpirun.mpich", "mpich")];
 const DEBIAN_PACKAGES: &str = "slurm-client slurmctld slurmd slurmdbd slurm-wlm-basic-plugins slurm-wlm-mysql-plugin munge libmunge2 \
     mariadb-server-core mariadb-client-core libmariadb3 liburing2 libpmem1 libnuma1 libndctl6 libdaxctl1 libhwloc15";
@@ -28,6 +29,23 @@ const TOOLS: PythonEnv = PythonEnv {
         "snakemake-executor-plugin-cluster-generic==1.0.9",
     ],
     probe: "import submitit, dask_jobqueue, snakemake_executor_plugin_cluster_generic",
+};
+const MORE_TOOLS: PythonEnv = PythonEnv {
+    name: "slurm-more",
+    packages: &[
+        "snakemake==9.27.2",
+        "snakemake-executor-plugin-slurm==2.8.0",
+        "snakemake-executor-plugin-slurm-jobstep==0.6.1",
+        "hydra-core==1.3.8",
+        "hydra-submitit-launcher==1.2.0",
+        "submitit==1.5.4",
+        "jupyterhub==6.1.1",
+        "jupyterlab==4.7.0",
+        "batchspawner==1.3.0",
+        "parsl==2026.12.14",
+        "ray==2.61.0",
+    ],
+    probe: "import importlib.metadata as it; [it.version(name) for name in ['ray', 'parsl', 'jupyterlab', 'batchspawner']]",
 };
 
 /// Runs a script on the site of `debian_slurm.sh`, and returns its output.
@@ -73,6 +91,17 @@ fn batch_scripts_do_what_they_do_under_slurm() -> anyhow::Result<()> {
 }
 
 #[test]
+fn daily_questions_get_slurms_answers() -> anyhow::Result<()> {
+    assert_transcript(&on_gantry(QUESTIONS[0])?, QUESTIONS[1]);
+    Ok(())
+}
+
+#[test]
+fn jobs_have_a_record_a_limit_and_a_reason_for_their_end() -> anyhow::Result<()> {
+    on_gantry(include_str!("research_day.sh")).map(drop)
+}
+
+#[test]
 fn debians_slurm_prints_the_transcript() -> anyhow::Result<()> {
     // Unpacked and not installed, so that no daemon starts and no other test finds its `sbatch`.
     let root = cargo::root().join("target/xtask/debian-slurm");
@@ -80,7 +109,7 @@ fn debians_slurm_prints_the_transcript() -> anyhow::Result<()> {
         packages::ensure_unpacked(package, &root, &root.join(format!("usr/share/doc/{package}/copyright")))?;
     }
     packages::ensure_programs(&MPICH)?;
-    for [script, transcript] in [CALLS, SCRIPTS] {
+    for [script, transcript] in [CALLS, SCRIPTS, QUESTIONS] {
         let scratch = tempfile::tempdir()?;
         let mut command = Command::new("unshare");
         command.args([
@@ -132,7 +161,8 @@ fn start_with_tls(scratch: &Path) -> anyhow::Result<SeparateMachines> {
             cluster.master_args = vec![format!("--token={}", ask(&cluster, "token create master", "token")?)];
         }
         cluster.start_master(index)?;
-        cluster.agent_args = vec![format!("--token={}", ask(&cluster, "token create agent", "token")?)];
+        cluster.agent_args =
+            vec![format!("--token={}", ask(&cluster, "token create agent", "token")?), "--gpus=1".to_owned()];
         cluster.start_agent(index)?;
     }
     cluster.master_args = vec!["--tls=require".to_owned()];
@@ -153,26 +183,56 @@ fn leader(cluster: &SeparateMachines) -> anyhow::Result<usize> {
 
 #[test]
 fn workflow_tools_finish_despite_a_failure_a_cancellation_and_a_change_of_leader() -> anyhow::Result<()> {
-    as_user(include_str!("workflows.py"))
+    as_user(&TOOLS, include_str!("workflows.py"))
 }
 
 #[test]
 fn torchrun_and_submitit_train_on_two_machines() -> anyhow::Result<()> {
     harness::python::torch_interpreter()?;
-    as_user(include_str!("training.py"))
+    as_user(&TOOLS, include_str!("training.py"))
 }
 
+#[test]
+fn research_tools_run_unchanged() -> anyhow::Result<()> {
+    as_user(&MORE_TOOLS, include_str!("tools.py"))
+}
+
+#[test]
+fn research_needs_a_shell_a_notebook_and_an_editor() -> anyhow::Result<()> {
+    packages::ensure_programs(&[("ssh", "openssh-client")])?;
+    // Unpacked and not installed, so that no daemon starts.
+    let root = sshd_root();
+    for (package, file) in
+        [("openssh-server", "usr/sbin/sshd"), ("libwrap0", "usr/share/doc/libwrap0/copyright")]
+    {
+        packages::ensure_unpacked(package, &root, &root.join(file))?;
+    }
+    as_user(&MORE_TOOLS, include_str!("interactive.py"))
+}
+
+fn sshd_root() -> PathBuf {
+    cargo::root().join("target/xtask/sshd")
+}
+
+/// Mounts the shared file system, with a home for `nobody`. It has the programs too, since that user may not enter the checkout.
+const SHARED_FILES: &str = r#"mount -t tmpfs shared /mnt; cd /mnt; mkdir bin lib share ssh
+    touch bin/clusterctl; mount --bind "$0" bin/clusterctl; bin/clusterctl slurm link bin
+    mount --bind "$1/lib/python3.11/site-packages" lib; [ ! -d "$1/share" ] || mount --bind "$1/share" share
+    for script in $(grep -lI '^#!.*python' "$1"/bin/*); do sed '1s|.*|#!/usr/bin/python3|' "$script" >"bin/${script##*/}"; done
+    [ ! -d "$2" ] || mount --bind "$2" ssh
+    echo '#!/bin/sh\nLD_LIBRARY_PATH=$(echo /mnt/ssh/usr/lib/*-gnu) exec /mnt/ssh/usr/sbin/sshd "$@"' >sshd; chmod -R +x bin sshd
+    install -d -m 700 -o nobody home
+    sed -E 's|^(nobody(:[^:]*){4}):.*|\1:/mnt/home:/bin/bash|' /etc/passwd >passwd; mount --bind passwd /etc/passwd
+    sed 's/^shadow:.*/shadow: files/' /etc/nsswitch.conf >nsswitch; mount --bind nsswitch /etc/nsswitch.conf
+    cp /etc/hosts hosts; mount --bind hosts /etc/hosts"#;
+
 /// Runs a Python program as a user of three machines with a shared home.
-fn as_user(program: &str) -> anyhow::Result<()> {
-    let libraries = interpreter_of(&TOOLS)?.with_file_name("../lib/python3.11/site-packages");
+fn as_user(tools: &PythonEnv, program: &str) -> anyhow::Result<()> {
+    let environment = interpreter_of(tools)?.with_file_name("..");
     in_namespace(|scratch| {
-        // The shared file system. It has the programs too, since the user may not enter the checkout.
-        let mounts = "mount -t tmpfs shared /mnt; cd /mnt; mkdir bin lib; touch bin/clusterctl; mount --bind \"$0\" bin/clusterctl
-            mount --bind \"$1\" lib; bin/clusterctl slurm link bin; install -d -m 700 -o nobody home
-            cp /etc/hosts hosts; mount --bind hosts /etc/hosts";
-        run_command(
-            Command::new("sh").args(["-ec", mounts]).arg(programs_dir()?.join("clusterctl")).arg(&libraries),
-        )?;
+        let mut mounts = Command::new("sh");
+        mounts.args(["-ec", SHARED_FILES]).arg(programs_dir()?.join("clusterctl"));
+        run_command(mounts.arg(&environment).arg(sshd_root()))?;
         fs::write("/mnt/workflows.py", program)?;
         let mut cluster = start_with_tls(scratch)?;
         let hosts = cluster

@@ -68,7 +68,7 @@ cat >long.sh <<'END'
 #SBATCH --mail-user nobody@example.org
 #SBATCH --output=logs/%x_${NAME}_%j.out
 #SBATCH --error=./logs/%x.%A.%a.err
-vars JOB_ID JOBID JOB_NAME JOB_PARTITION JOB_QOS JOB_ACCOUNT CPUS_PER_TASK MEM_PER_NODE SUBMIT_DIR ARRAY_TASK_ID TMPDIR
+vars JOB_ID JOBID JOB_NAME JOB_PARTITION JOB_QOS JOB_ACCOUNT CPUS_PER_TASK MEM_PER_NODE SUBMIT_DIR ARRAY_TASK_ID
 keys $SLURM_JOB_ID JobId JobName JobState Account QOS Partition TimeLimit NodeList NumNodes NumCPUs NumTasks Command WorkDir
 echo complaint >&2
 END

@@ -385,9 +385,9 @@ async fn a_process_is_killed_while_docker_hangs_and_signals_to_containers_do_not
     let (docker, process) = (FakeRuntime::hung_docker(), FakeRuntime::new());
     process.add(&task(0));
     for _ in 0..10 {
-        (1..100).for_each(|n| operations.signal(docker.clone(), task(n), Signal::Kill));
+        (1..100).for_each(|n| operations.signal(docker.clone(), task(n), Signal::Kill, None));
     }
-    operations.signal(process.clone(), task(0), Signal::Kill);
+    operations.signal(process.clone(), task(0), Signal::Kill, None);
     let ended = tokio::time::timeout(Duration::from_secs(1), process.wait(&task(0))).await;
     assert_eq!(ended.expect("it waits for Docker").unwrap().code, Some(137));
     tokio::time::sleep(Duration::from_secs(3600)).await;

@@ -75,9 +75,9 @@ impl Core {
 
     fn stop_part(&mut self, id: &TaskId, notice: Option<Notice>, now: Timestamp) {
         let (Some(whole), Some(part)) = (self.whole(&id.of_container(0)), self.tasks.get(id)) else { return };
-        let (grace_millis, reason) = (whole.grace_millis(part), whole.task.kill_reason.clone());
+        let (grace_millis, reason) = (whole.grace_millis(part), whole.task.causes().kill_reason.clone());
         self.update_task(id, now, |part, cx| {
-            part.kill_reason = reason;
+            part.causes_mut().kill_reason = reason;
             part.kill(grace_millis, notice, cx);
         });
     }
@@ -110,7 +110,10 @@ impl Core {
             }),
             WholeStep::End(end) => {
                 let may_run = whole.parts.iter().any(|part| part.may_run);
+                let used = whole.parts.iter().filter_map(|part| part.report.used.as_deref().copied());
+                let used = used.reduce(spec::wire::TotalUse::plus).map(Box::new);
                 self.change_state(id, now, |task, cx| {
+                    task.report.used = used;
                     (task.report.exit, task.report.fault, task.may_run) = (end.exit, end.fault, may_run);
                     task.end(end.state, &end.message, end.at.unwrap_or(now), cx);
                 });

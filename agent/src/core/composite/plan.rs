@@ -160,7 +160,7 @@ impl<'a> WholeTask<'a> {
     /// Whether the task is on its way to its end. It stays so, also after a restart: a container has been killed by then.
     fn is_stopping(&self) -> bool {
         self.task.is_kill_requested()
-            || self.task.limit_exceeded.is_some()
+            || self.task.causes().limit_exceeded.is_some()
             || self.parts.iter().any(|part| part.is_kill_requested())
             || self.failed().is_some()
             || self.has_finished()
@@ -179,7 +179,7 @@ impl<'a> WholeTask<'a> {
 
     /// Returns the time from SIGTERM to SIGKILL of a container. A volume beyond its limit may be filling the disk.
     pub(super) fn grace_millis(&self, part: &LocalTask) -> u64 {
-        let ordered = self.task.limit_exceeded.as_ref().map(|_| 0).or(self.task.kill_grace_millis);
+        let ordered = self.task.causes().limit_exceeded.as_ref().map(|_| 0).or(self.task.kill_grace_millis);
         let own = part.app.as_ref().map(|app| app.kill_grace_millis());
         own.into_iter().chain(ordered).min().unwrap_or(KILL_GRACE_MILLIS)
     }
@@ -251,7 +251,7 @@ impl<'a> WholeTask<'a> {
         if self.task.is_isolated || self.parts.iter().any(|part| part.is_isolated) {
             return own(TaskState::Killed, ISOLATED_MESSAGE);
         }
-        if let Some(message) = &self.task.limit_exceeded {
+        if let Some(message) = &self.task.causes().limit_exceeded {
             return own(TaskState::Failed, message);
         }
         if let Some(container) = self.missing().filter(|_| !is_ordered) {

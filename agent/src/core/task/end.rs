@@ -17,20 +17,21 @@ impl LocalTask {
         if self.keep_exited(exit, cx) {
             return;
         }
-        let has_own_cause = self.is_kill_requested() || self.limit_exceeded.is_some() || exit.out_of_memory;
+        let has_own_cause =
+            self.is_kill_requested() || self.causes().limit_exceeded.is_some() || exit.out_of_memory;
+        if self.causes().is_machine_restart && !has_own_cause {
+            return self.lost("It ended when the machine was restarted", true, cx);
+        }
         if exit.engine_stopped && !has_own_cause {
             return self.lost("It ended when the Docker Engine was stopped", true, cx);
         }
         if matches!(self.phase, Phase::Running | Phase::Stopping | Phase::Killing | Phase::Unknown) {
-            let (state, mut message) = match self.limit_exceeded.take() {
-                _ if self.is_isolated => (TaskState::Killed, ISOLATED_MESSAGE.to_owned()),
-                Some(message) if !self.is_kill_requested() => (TaskState::Failed, message.to_string()),
-                _ => exit_outcome(
-                    exit,
-                    self.is_kill_requested()
-                        .then_some(self.kill_reason.as_deref().map_or("", String::as_str)),
-                ),
-            };
+            let (state, mut message) =
+                match self.end_causes.as_mut().and_then(|causes| causes.limit_exceeded.take()) {
+                    _ if self.is_isolated => (TaskState::Killed, ISOLATED_MESSAGE.to_owned()),
+                    Some(message) if !self.is_kill_requested() => (TaskState::Failed, message),
+                    _ => exit_outcome(exit, self.is_kill_requested().then_some(&self.causes().kill_reason)),
+                };
             // The status of an app has advice of its own.
             if exit.out_of_memory
                 && self.report.task.run().is_some()
@@ -40,6 +41,7 @@ impl LocalTask {
             }
             self.report.fault = exit.fault.filter(|_| state == TaskState::Failed);
             self.report.passed = exit.passed;
+            self.report.used = exit.used.map(Box::new);
             self.report.exit = Some(TaskExit { code: exit.code, out_of_memory: exit.out_of_memory });
             self.end(state, &message, exit.at.unwrap_or(cx.now), cx);
         }

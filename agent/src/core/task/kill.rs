@@ -147,7 +147,7 @@ impl LocalTask {
     /// The sandbox breaks its limit: kills the task at once, because it may be filling the disk.
     pub(in crate::core) fn disk_limit_exceeded(&mut self, reason: &str, cx: &mut TaskContext<'_>) {
         if self.disk_limit_mib().is_some() {
-            self.limit_exceeded = Some(format!("Disk limit exceeded: {reason}").into());
+            self.causes_mut().limit_exceeded = Some(format!("Disk limit exceeded: {reason}"));
             self.signal(Signal::Kill, cx);
         }
     }

@@ -135,8 +135,8 @@ pub(super) struct LocalTask {
     pub(super) identity: Option<Arc<InstanceIdentity>>,
     /// Time from SIGTERM to SIGKILL; `None` until the kill of the task is requested.
     pub(super) kill_grace_millis: Option<u64>,
-    /// See [`KillTask::reason`](spec::wire::KillTask::reason).
-    pub(super) kill_reason: Option<Arc<String>>,
+    /// Why it ends, if anybody has said so. The pointer is thin, since the size of this struct counts.
+    end_causes: Option<Box<EndCauses>>,
     /// Time at which SIGTERM follows, while the task is killed and has only got notice.
     pub(super) term_at: Option<Timestamp>,
     pub(super) started_at: Option<Timestamp>,
@@ -156,8 +156,6 @@ pub(super) struct LocalTask {
     /// Whether the runtime may have started the task without an answer. It is surely over once it is removed.
     pub(super) may_run: bool,
     has_reported_progress: bool,
-    /// Why the agent itself has killed the task. The pointer is thin, since the size of this struct counts.
-    pub(super) limit_exceeded: Option<Arc<String>>,
     /// Whether the agent itself has killed the task because it has no leader.
     pub(super) is_isolated: bool,
     /// Whether the agent itself has killed the task because memory was short.
@@ -175,7 +173,34 @@ pub(super) struct LaunchExtras {
     shared_volumes: Vec<SharedCopy>,
 }
 
+/// What has ended a task, or is ending it.
+#[derive(Debug, Default)]
+pub(super) struct EndCauses {
+    /// See [`KillTask::reason`](spec::wire::KillTask::reason).
+    pub(super) kill_reason: String,
+    /// See [`KillTask::cause`](spec::wire::KillTask::cause).
+    pub(super) stop_cause: String,
+    /// Why the agent itself has killed the task.
+    pub(super) limit_exceeded: Option<String>,
+    /// Whether it was found ended after a restart of the machine, and that restart is what has ended it.
+    pub(super) is_machine_restart: bool,
+}
+
 impl LocalTask {
+    pub(super) fn causes(&self) -> &EndCauses {
+        static NONE: EndCauses = EndCauses {
+            kill_reason: String::new(),
+            stop_cause: String::new(),
+            limit_exceeded: None,
+            is_machine_restart: false,
+        };
+        self.end_causes.as_deref().unwrap_or(&NONE)
+    }
+
+    pub(super) fn causes_mut(&mut self) -> &mut EndCauses {
+        self.end_causes.get_or_insert_default()
+    }
+
     pub(super) fn new(task: TaskId, runtime: Option<RuntimeKind>, now: Timestamp) -> Self {
         Self {
             app: None,
@@ -192,7 +217,7 @@ impl LocalTask {
             awaits_rights: false,
             identity: None,
             kill_grace_millis: None,
-            kill_reason: None,
+            end_causes: None,
             term_at: None,
             started_at: None,
             timer: None,
@@ -205,7 +230,6 @@ impl LocalTask {
             launched_at: None,
             may_run: false,
             has_reported_progress: false,
-            limit_exceeded: None,
             is_isolated: false,
             is_evicted: false,
             reported_at: now,
@@ -437,7 +461,7 @@ impl LocalTask {
             volumes: self.volumes.as_deref().cloned(),
             shared_volumes: self.shared_volumes().to_vec(),
             staged_at: self.staged_at,
-            kill_reason: self.kill_reason.as_deref().cloned().unwrap_or_default().into(),
+            kill_reason: self.causes().kill_reason.clone().into(),
             health: self.report.health.clone(),
             readiness: self.report.readiness.clone(),
             restarts: self.report.restarts.clone(),

@@ -38,7 +38,8 @@ fn backoff_millis(app: &App, crashes: u32) -> u64 {
 impl LocalTask {
     /// Whether it has a container that is kept when it exits.
     pub(in crate::core) fn stays_in_place(&self) -> bool {
-        let is_ending = self.has_ended() || self.is_kill_requested() || self.limit_exceeded.is_some();
+        let is_ending =
+            self.has_ended() || self.is_kill_requested() || self.causes().limit_exceeded.is_some();
         self.app.as_ref().is_some_and(|app| app.restart_in_place)
             && self.own_runtime() == Some(RuntimeKind::Docker)
             && (self.started_at.is_some() || self.phase == Phase::Unknown)

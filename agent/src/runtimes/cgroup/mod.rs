@@ -106,6 +106,13 @@ pub struct UsageReading {
     pub mem_bytes: u64,
 }
 
+impl UsageReading {
+    /// Returns the least that its task has used in all.
+    pub(crate) fn as_total(&self) -> spec::wire::TotalUse {
+        spec::wire::TotalUse { peak_bytes: self.mem_bytes, cpu_millis: self.cpu_nanos / 1_000_000 }
+    }
+}
+
 /// A control group, named by its path below the root of the hierarchies, such as `gantry/<task>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cgroup {
@@ -218,6 +225,15 @@ impl Cgroup {
         let stat = self.read("memory", "memory.stat").unwrap_or_default();
         let cache = system::memory::cache_bytes(|name| parse::parse_field(&stat, name));
         Some(UsageReading { cpu_nanos, mem_bytes: charged.saturating_sub(cache) })
+    }
+
+    /// Returns the most memory that the group has had, with the files that it has cached. With v2 that needs Linux 5.19.
+    pub(crate) fn peak_bytes(&self) -> Option<u64> {
+        let file = match self.version {
+            CgroupVersion::V1 => "memory.max_usage_in_bytes",
+            CgroupVersion::V2 => "memory.peak",
+        };
+        parse::parse_number(&self.read("memory", file)?)
     }
 
     /// Gives a group that another program has made the weight that ours have with these CPU shares. In v1 they are the weight.

@@ -707,6 +707,10 @@ impl Runtime for DockerRuntime {
         self.meter.measure(self.readings(tasks).await)
     }
 
+    async fn use_so_far(&self, task: &TaskId) -> Option<spec::wire::TotalUse> {
+        self.readings(std::slice::from_ref(task)).await.pop().map(|(_, reading)| reading.as_total())
+    }
+
     async fn memory_bytes(&self, tasks: &[TaskId]) -> Vec<(TaskId, u64)> {
         self.readings(tasks).await.into_iter().map(|(task, reading)| (task, reading.mem_bytes)).collect()
     }

@@ -309,6 +309,10 @@ impl Runtime for ProcessRuntime {
         self.meter.measure(self.readings(tasks))
     }
 
+    async fn use_so_far(&self, task: &TaskId) -> Option<spec::wire::TotalUse> {
+        self.readings(std::slice::from_ref(task)).pop().map(|(_, reading)| reading.as_total())
+    }
+
     async fn memory_bytes(&self, tasks: &[TaskId]) -> Vec<(TaskId, u64)> {
         self.readings(tasks).into_iter().map(|(task, reading)| (task, reading.mem_bytes)).collect()
     }

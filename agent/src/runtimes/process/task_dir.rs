@@ -161,12 +161,14 @@ pub struct ExitRecord {
     /// Whether the shim had got SIGTERM, as all processes do when the machine shuts down.
     #[serde(default)]
     shim_got_sigterm: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    used: Option<spec::wire::TotalUse>,
 }
 
 impl From<Exit> for ExitRecord {
     fn from(exit: Exit) -> Self {
-        let Exit { code, out_of_memory, message, at, .. } = exit;
-        Self { code, out_of_memory, message, at, shim_got_sigterm: false }
+        let Exit { code, out_of_memory, message, at, used, .. } = exit;
+        Self { code, out_of_memory, message, at, shim_got_sigterm: false, used }
     }
 }
 
@@ -177,6 +179,7 @@ impl From<ExitRecord> for Exit {
             out_of_memory: record.out_of_memory,
             message: record.message,
             at: record.at,
+            used: record.used,
             ..Self::default()
         }
     }

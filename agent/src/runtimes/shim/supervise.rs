@@ -16,7 +16,7 @@ use rustix::process::{
     wait,
 };
 use rustix::stdio::{dup2_stderr, dup2_stdout};
-use spec::wire::LogFile;
+use spec::wire::{LogFile, TotalUse};
 use system::clock::now;
 
 use super::output::{OutputCopy, OutputSource};
@@ -57,6 +57,7 @@ pub(super) fn supervise(directory: &Path, spec: &ProcessSpec) {
             let exit = exit(status, is_out_of_memory(directory, cgroup.as_ref()));
             let exit = with_process_limit(exit, cgroup.as_ref().and_then(Cgroup::exceeded_processes));
             end_leftovers(cgroup.as_ref());
+            let exit = Exit { used: spec.task.run().map(|_| total_use(cgroup.as_ref())), ..exit };
             output.finish();
             // If the directory is gone, the task has been removed and its exit status is not needed.
             let _directory_gone = match got_sigterm() {
@@ -299,6 +300,28 @@ fn is_out_of_memory(directory: &Path, cgroup: Option<&Cgroup>) -> bool {
     let kills = cgroup.map_or(0, Cgroup::oom_kills);
     let seen: Option<SeenKills> = task_dir::read_json(directory, MEMORY_KILLS_FILE).ok().flatten();
     kills > 0 && !seen.is_some_and(|seen| seen.were_survived(kills, now()))
+}
+
+/// Returns what the task has used, once all its processes have ended. The kernel knows the peak only of the largest process, or
+/// with cached files, so the agent also samples the sum (`agent_loop::total_use`).
+#[allow(unsafe_code, reason = "rustix has no getrusage")]
+fn total_use(cgroup: Option<&Cgroup>) -> TotalUse {
+    // SAFETY: a zeroed `rusage` is valid, and outlives the call.
+    let children = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_CHILDREN, &raw mut usage);
+        usage
+    };
+    let millis = |time: libc::timeval| time.tv_sec as u64 * 1000 + time.tv_usec as u64 / 1000;
+    let of_children = millis(children.ru_utime) + millis(children.ru_stime);
+
+    // The control group also has the processes that nobody has waited for, and those of `exec`.
+    let of_cgroup = cgroup.and_then(Cgroup::reading).map_or(0, |reading| reading.as_total().cpu_millis);
+
+    // The peak of a process includes shared programs, and the copy of this shim that it began as. Neither counts for its limit.
+    let charged = cgroup.and_then(Cgroup::peak_bytes).unwrap_or(u64::MAX);
+    let peak_bytes = charged.min(children.ru_maxrss as u64 * 1024);
+    TotalUse { peak_bytes, cpu_millis: of_children.max(of_cgroup) }
 }
 
 fn exit(status: Option<ExitStatus>, out_of_memory: bool) -> Exit {

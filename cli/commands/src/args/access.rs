@@ -178,7 +178,8 @@ pub struct PolicyArgs {
     /// Define a partition for sbatch: `gpu=node[1-4]`, `fast=ATTRIBUTE:VALUE` or `all=*`. `default` is that of jobs without one. NAME= removes it.
     #[arg(long, value_name = "NAME=MACHINES")]
     pub partition: Vec<String>,
-    /// Give jobs with this --qos of sbatch a priority, such as high=10. NAME= removes it.
+    /// Define a --qos of sbatch. short=queue:1 only moves its jobs ahead in the queue; urgent=10 is a priority, which also evicts. NAME=
+    /// removes it.
     #[arg(long, value_name = "NAME=PRIORITY")]
     pub qos: Vec<String>,
     /// Replace the lists of these options instead of adding to them. '' is an empty list.
@@ -190,6 +191,12 @@ pub struct PolicyArgs {
     /// Space for the results and checkpoints of its jobs, in MiB or with a unit; `none` restores the default.
     #[arg(long, value_parser = maximum_size, value_name = "MIB")]
     pub max_results: Option<Value>,
+    /// Time limit of runs that have none, such as 4h; `none` removes it.
+    #[arg(long, value_parser = time_or_none, value_name = "DURATION")]
+    pub default_time: Option<Value>,
+    /// Highest time limit that a run may have, such as 2d; `none` removes it.
+    #[arg(long, value_parser = time_or_none, value_name = "DURATION")]
+    pub max_time: Option<Value>,
     /// Maximum number of instances of all apps and jobs in the group together; `none` removes the limit. Definitions that exceed
     /// this or the next four limits are rejected. To queue work instead, use `clusterctl quotas set`.
     #[arg(long, value_parser = maximum, value_name = "N")]
@@ -256,6 +263,10 @@ fn maximum_priority(text: &str) -> Result<Value, String> {
 /// Parses a limit in MiB, or with a unit.
 pub(super) fn maximum_size(text: &str) -> Result<Value, String> {
     maximum(&spec::reader::parse_mebibytes(text).map_or_else(|| text.to_owned(), |size| size.to_string()))
+}
+
+fn time_or_none(text: &str) -> Result<Value, String> {
+    if text == "none" { Ok(Value::Null) } else { super::run::time_limit(text).map(Value::from) }
 }
 
 /// Parses a limit; `none` is null.

@@ -9,11 +9,14 @@ use super::ListArgs;
     after_help = "Example:\n  clusterctl runs\n  clusterctl runs report\n  clusterctl runs report/20200101120000ab1c2"
 )]
 pub struct RunsArgs {
-    /// Job id or run id.
+    /// Job id, run id, or the number that sbatch has printed.
     pub id: Option<String>,
     /// Also list the runs that have ended.
     #[arg(long, short, conflicts_with = "id")]
     pub all: bool,
+    /// Also list all runs that have ended within this time, such as 7d. The history has about a month, also of jobs that were removed.
+    #[arg(long, conflicts_with = "id", value_parser = super::copy::seconds, value_name = "DURATION")]
+    pub since: Option<u32>,
     /// Only the runs of the token with this name.
     #[arg(long, conflicts_with = "id", value_name = "NAME")]
     pub submitter: Option<String>,

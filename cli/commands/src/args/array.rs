@@ -22,6 +22,10 @@ pub struct ArrayArgs {
     /// a batch may run again. An image needs a shell, and its ENTRYPOINT is not used.
     #[arg(long, value_name = "N", requires = "indexes", value_parser = clap::value_parser!(u32).range(1..=i64::from(ARRAY_BATCH_MAX)))]
     pub batch: Option<u32>,
+    /// When nothing is left to start, give slow indexes a second task on another machine. The first success counts, so the command
+    /// has to be one that may run twice.
+    #[arg(long, requires = "indexes", conflicts_with_all = ["batch", "checkpoint"])]
+    pub backup_tasks: bool,
     /// Run only the indexes that failed or did not finish in the last run of the job, which --job, --name or the file names.
     /// Repeat any --env that applied to that run only.
     #[arg(long, requires = "named")]

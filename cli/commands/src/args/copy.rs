@@ -47,8 +47,8 @@ pub struct CollectArgs {
     /// A file in it that the program writes last, such as ckpt/done. Nothing is saved while a file beside or below it is newer.
     #[arg(long, value_name = "FILE", value_parser = sandbox_path, requires = "checkpoint")]
     pub checkpoint_marker: Option<PathBuf>,
-    /// Continue from the checkpoint of the job's last run, after a time limit or a failure. --resume=previous takes the one before
-    /// it, and --resume=RUN that of another run.
+    /// Continue from the checkpoint of your last run of the job, after a time limit or a failure. --resume=previous takes the one before
+    /// it, and --resume=RUN that of another run. With --job, the run keeps the command, files and variables that it had.
     #[arg(long, value_name = "WHICH", num_args = 0..=1, require_equals = true, default_missing_value = "latest")]
     pub resume: Option<String>,
 }
@@ -74,7 +74,7 @@ pub(super) fn sandbox_path(text: &str) -> Result<PathBuf, &'static str> {
 }
 
 /// Needs a unit, since `--keep 30` is hardly meant as seconds.
-fn seconds(text: &str) -> Result<u32, String> {
+pub(super) fn seconds(text: &str) -> Result<u32, String> {
     let seconds = u32::try_from(super::duration(text)?.as_secs()).ok();
     let seconds = seconds.filter(|seconds| *seconds > 0 && text.ends_with(char::is_alphabetic));
     seconds.ok_or_else(|| "write at least a second, with its unit: 90s, 12h or 30d".to_owned())

@@ -11,6 +11,7 @@ mod compose_containers;
 mod copy;
 mod framework;
 mod images;
+mod instances;
 mod jobs;
 mod logs;
 pub mod machine;

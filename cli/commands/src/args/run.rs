@@ -3,6 +3,8 @@
 use base::ids::JobId;
 use clap::Args;
 
+use super::instances::{InstanceRange, instance_range};
+
 /// The arguments that name a whole definition. The options that describe a command conflict with them.
 pub(super) const DEFINED: [&str; 2] = ["file", "job"];
 
@@ -12,6 +14,7 @@ const EXAMPLES: &str = "Example:
   clusterctl run --gpus 1 --retries 3 --time 2h -- python3 train.py
   clusterctl run --array 0-299%8 -- 'python3 trial.py --seed $GANTRY_INDEX'
   clusterctl run --framework pytorch --instances 4 --mem 2G --workdir . -- python3 train.py
+  clusterctl run --framework pytorch --instances 2:8 --priority -1 --checkpoint ckpt --workdir . -- python3 train.py
   clusterctl run --priority 10 -- ./hotfix.sh
   clusterctl run --job report -e DAY=2020-01-31
   clusterctl run --job extract --with-dependents
@@ -41,8 +44,8 @@ pub struct RunArgs {
     /// CPUs that the command needs.
     #[arg(long, default_value_t = RunArgs::CPUS_DEFAULT, conflicts_with_all = DEFINED)]
     pub cpus: f64,
-    /// Memory that the command needs, in MiB or with a unit such as 2G.
-    #[arg(long, default_value_t = RunArgs::MEM_DEFAULT, conflicts_with_all = DEFINED, value_parser = mebibytes::<u32>, value_name = "MIB")]
+    /// Memory that the command needs, in MiB or with a unit such as 2G. With --login the default is 1G.
+    #[arg(long, default_value_t = RunArgs::MEM_DEFAULT, default_value_if("login", "true", "1024"), conflicts_with_all = DEFINED, value_parser = mebibytes::<u32>, value_name = "MIB")]
     pub mem: u32,
     /// Disk space for the files of the command, in MiB; 0 is no limit.
     #[arg(long, default_value_t = 0, conflicts_with_all = DEFINED, value_parser = mebibytes::<u32>, value_name = "MIB")]
@@ -73,11 +76,19 @@ pub struct RunArgs {
     #[arg(long, short, value_name = "NAME=VALUE", value_parser = variable)]
     pub env: Vec<(String, String)>,
     /// Number of instances that run the command. They are scheduled together, and each finds its number in GANTRY_INDEX.
-    #[arg(long, conflicts_with_all = DEFINED, value_name = "N")]
-    pub instances: Option<u32>,
+    /// With a range such as 2:8 the run is elastic: it starts with what fits, shrinks when the room is needed, and grows again. Each
+    /// change restarts the instances, so give it a --checkpoint.
+    #[arg(long, conflicts_with_all = DEFINED, value_name = "N", value_parser = instance_range)]
+    pub instances: Option<InstanceRange>,
+    /// Time for which room has to stay free before a run with a range of --instances grows into it; 60s by default.
+    #[arg(long, requires = "instances", value_name = "DURATION", value_parser = time_limit)]
+    pub grow_after: Option<u32>,
     /// Priority in the queue, 0 by default. If the run does not fit, it evicts tasks of a lower priority.
     #[arg(long, conflicts_with_all = DEFINED, allow_negative_numbers = true, value_name = "N")]
     pub priority: Option<i32>,
+    /// Go ahead of waiting runs that have a lower value, without evicting anything; 0 by default.
+    #[arg(long, conflicts_with_all = DEFINED, allow_negative_numbers = true, value_name = "N")]
+    pub queue_priority: Option<i32>,
     /// Also use what services have reserved and are not using. The run is evicted and queued again when they need the memory.
     #[arg(long, conflicts_with_all = DEFINED)]
     pub best_effort: bool,
@@ -118,7 +129,7 @@ fn variable(text: &str) -> Result<(String, String), String> {
 }
 
 /// Parses a time limit into seconds. It needs a unit, since a bare number means minutes to users of Slurm and seconds elsewhere.
-fn time_limit(text: &str) -> Result<u32, String> {
+pub(super) fn time_limit(text: &str) -> Result<u32, String> {
     if let Some(seconds) =
         slurm::values::seconds(text).filter(|seconds| *seconds > 0 && text.contains([':', '-']))
     {

@@ -25,6 +25,9 @@ pub struct TaskArgs {
     #[arg(long, short, conflicts_with_all = DEFINED)]
     #[arg(conflicts_with_all = ["detach", "instances", "framework", "retries", "notice", "array", "each_line"])]
     pub tty: bool,
+    /// Run in the current directory, with your home and the environment of a login shell. Both must be on a shared file system.
+    #[arg(long, conflicts_with_all = DEFINED, conflicts_with_all = ["image", "workdir"])]
+    pub login: bool,
 }
 
 fn constraint(text: &str) -> Result<JobConstraint, &'static str> {

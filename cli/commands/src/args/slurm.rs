@@ -9,11 +9,12 @@ use slurm::rows::RowFilter;
 use slurm::sinfo::Sinfo;
 use slurm::values::SlurmId;
 
-pub const SLURM_COMMANDS: [&str; 7] = ["sbatch", "srun", "squeue", "sacct", "scancel", "scontrol", "sinfo"];
+pub const SLURM_COMMANDS: [&str; 10] =
+    ["sbatch", "srun", "salloc", "squeue", "sacct", "scancel", "scontrol", "sinfo", "sacctmgr", "sshare"];
 
 #[derive(Debug, Subcommand)]
 pub enum SlurmVerb {
-    /// Create sbatch, srun, squeue, sacct, scancel, scontrol and sinfo as links to this program.
+    /// Create sbatch, srun, salloc, squeue, sacct and Slurm's other commands as links to this program.
     #[command(after_help = "Example:\n  clusterctl slurm link ~/bin")]
     Link {
         /// Directory for the links, which belongs in your PATH.
@@ -32,6 +33,16 @@ pub enum SlurmVerb {
         /// Makes the program of 0.5 fail, which knows one task only.
         #[arg(long)]
         steps: bool,
+    },
+    /// Become a process of a job, with SLURM_TASK_PID.
+    #[command(hide = true)]
+    Become {
+        /// First take the variables and the directory of the job in whose task this runs.
+        #[arg(long)]
+        enter: bool,
+        /// The program and its arguments.
+        #[arg(last = true, required = true)]
+        command: Vec<String>,
     },
 }
 
@@ -82,11 +93,11 @@ pub enum ControlAction {
         #[arg(required = true, value_delimiter = ',')]
         ids: Vec<SlurmId>,
     },
-    /// Describe a job, or expand or shorten a list of machines.
+    /// Describe jobs, machines, partitions or the configuration, or expand or shorten a list of machines.
     Show {
-        /// job, hostnames or hostlist.
+        /// job, node, partition, config, hostnames or hostlist.
         what: String,
-        /// The id or the list.
+        /// The id, the name or the list.
         which: Option<String>,
     },
 }

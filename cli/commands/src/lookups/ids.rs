@@ -8,7 +8,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::deployments::running_deployments;
-use super::jobs::{last_run, run_named};
+use super::jobs::{last_run, run_named, run_numbered, run_path};
 use crate::connection::has_status;
 
 /// Number of characters of a UUID that are printed.
@@ -73,6 +73,15 @@ pub async fn find_app_or_task(master: &MasterClient, id: &str) -> anyhow::Result
 /// same id.
 pub async fn find_logged(master: &MasterClient, id: &str) -> anyhow::Result<String> {
     let id = find_app_or_task(master, id).await?;
+    if id.starts_with(|first: char| first.is_ascii_digit())
+        && let Some((run, Some(index))) = run_numbered(master, &id).await?
+    {
+        let api::RunDetails { tasks, .. } = master.get(&run_path(&run)).await?;
+        let task = tasks.into_iter().rfind(|task| task.instance == Some(spec::job::index_name(index)));
+        return task
+            .map(|task| task.id)
+            .ok_or_else(|| anyhow::anyhow!("{id} has not started, or its task is forgotten"));
+    }
     let can_be_job = JobId::parse(&id).is_ok() && id.parse::<TaskId>().is_err();
     if !can_be_job || is_app(master, &id).await? {
         return Ok(id);
@@ -81,8 +90,15 @@ pub async fn find_logged(master: &MasterClient, id: &str) -> anyhow::Result<Stri
         return Ok(run.to_string());
     }
     match last_run(master, &id).await {
-        // The caller's request for the app gets the error that names it.
-        Err(error) if has_status(&error, StatusCode::FORBIDDEN) => Ok(id),
+        Err(error) if has_status(&error, StatusCode::FORBIDDEN) => {
+            let is_number = id.parse::<slurm::values::SlurmId>().is_ok();
+            anyhow::ensure!(
+                !is_number,
+                "your group has no job {id}; `clusterctl runs --since 7d` lists its last ones"
+            );
+            // The caller's request for the app gets the error that names it.
+            Ok(id)
+        }
         run => Ok(run?.unwrap_or(id)),
     }
 }

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
-use api::{JobInfo, JobQueue, QueuedRun, RunDetails, RunTaskInfo, ScheduleInfo};
+use api::{CallerInfo, JobInfo, JobQueue, QueuedRun, RunDetails, RunSummary, RunTaskInfo, ScheduleInfo};
 use base::cold::ColdSort;
 use base::ids::{JobId, RunId};
 use base::time::Timestamp;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
+use slurm::rows::rows_of;
+use slurm::values::SlurmId;
 
 use crate::args::RunArgs;
 use crate::host::shell::quote;
@@ -34,14 +36,45 @@ pub fn run_id(text: &str) -> Option<RunId> {
     time.bytes().all(|byte| byte.is_ascii_digit()).then_some(run)
 }
 
-/// Finds the run with this name, which is its `id` in JSON and lacks the job.
+/// Finds the run with a number, as `squeue` shows it, and for `12_3` or the number of an index also that index. A job with such an
+/// id goes first.
+pub async fn run_numbered(master: &MasterClient, text: &str) -> anyhow::Result<Option<(RunId, Option<u32>)>> {
+    let Ok(id) = text.parse::<SlurmId>() else { return Ok(None) };
+    if run_id(&format!("job/{text}")).is_some() || find_job(master, text).await.is_ok_and(|job| job.is_some())
+    {
+        return Ok(None);
+    }
+    let path = format!("/v1/runs?ended=true&since={}&numbers={}", Timestamp::default(), id.number);
+    let mut runs: Vec<RunSummary> = master.get_optional(&path).await?.unwrap_or_default();
+    runs.iter_mut().for_each(slurm::recorded::unpack);
+
+    let Some(row) = runs.iter().flat_map(rows_of).find(|row| row.has_id(&id)) else { return Ok(None) };
+    let run = &row.summary.run;
+    let names_index = run.array.is_some() && (id.indexes.is_some() || run.number != Some(id.number));
+    Ok(Some((
+        format!("{}/{}", run.job_id, run.id).parse()?,
+        row.indexes.first().copied().filter(|_| names_index),
+    )))
+}
+
+/// Finds the run with this number, or with this name, which is its `id` in JSON and lacks the job.
 pub async fn run_named(master: &MasterClient, name: &str) -> anyhow::Result<Option<RunId>> {
+    if let Some((run, index)) = run_numbered(master, name).await? {
+        ensure!(index.is_none(), "{name} is one index of {run}, and this command takes the whole run");
+        return Ok(Some(run));
+    }
     if run_id(&format!("job/{name}")).is_none() {
         return Ok(None);
     }
     let jobs: Vec<JobInfo> = master.get("/v1/jobs?embed=activeRuns,history").await?;
     let has_run = |job: &&JobInfo| runs_left(job, false).chain(&ended_runs(job)).any(|run| run.id == name);
     Ok(jobs.iter().find(has_run).and_then(|job| run_id(&format!("{}/{name}", job.id))))
+}
+
+/// Returns the line that says what a run is to its submitter, such as `job 12: train`.
+pub fn run_title(number: Option<u64>, description: Option<&str>) -> String {
+    let name = format!("{:.100}", description.and_then(|text| text.lines().next()).unwrap_or_default());
+    number.map_or(name.clone(), |number| format!("job {number}: {name}"))
 }
 
 /// Returns the REST path of a run.
@@ -55,6 +88,30 @@ pub async fn find_job(master: &MasterClient, id: &str) -> anyhow::Result<Option<
         return Ok(None);
     }
     Ok(master.get_optional(&format!("/v1/jobs/{id}?embed=activeRuns,history")).await?)
+}
+
+/// Like [`find_job`], but with only the caller's runs if the job has any and is started by hand. Colleagues may have chosen the same name.
+pub async fn find_own_job(master: &MasterClient, id: &str) -> anyhow::Result<Option<JobInfo>> {
+    let Some(mut job) = find_job(master, id).await? else { return Ok(None) };
+    let runs = Vec::from_iter(runs_left(&job, false).cloned().chain(ended_runs(&job)));
+    let starts_by_itself = !job.schedules.is_empty() || !job.dependencies.is_empty();
+    if starts_by_itself || runs.iter().all(|run| run.submitter == runs[0].submitter) {
+        return Ok(Some(job));
+    }
+
+    let caller: CallerInfo = master.get("/v1/whoami").await?;
+    let is_own = |submitter: &Option<String>, user: &Option<String>| {
+        submitter.as_ref() == Some(&caller.name) || user.is_some() && *user == caller.unix_user
+    };
+    if runs.iter().any(|run| is_own(&run.submitter, &run.unix_user)) {
+        job.active_runs.iter_mut().for_each(|runs| runs.retain(|run| is_own(&run.submitter, &run.unix_user)));
+        let lists = job
+            .history
+            .iter_mut()
+            .flat_map(|all| [&mut all.successful_finished_runs, &mut all.failed_finished_runs]);
+        lists.flatten().for_each(|runs| runs.retain(|run| is_own(&run.submitter, &run.unix_user)));
+    }
+    Ok(Some(job))
 }
 
 /// Returns the runs of a job that have no result yet or, with `have_result`, the runs that have a result and are left on a lost
@@ -81,6 +138,10 @@ pub fn ended_runs(job: &JobInfo) -> Vec<RunDetails> {
         completed_at: Some(run.finished_at),
         tasks: run.tasks.into_iter().map(|id| RunTaskInfo { id, ..RunTaskInfo::default() }).collect(),
         reason: run.reason,
+        submitter: run.submitter,
+        unix_user: run.unix_user,
+        used: run.used,
+        sizes: run.sizes,
         ..RunDetails::default()
     });
     let mut ended: Vec<RunDetails> = finished.chain(runs_left(job, true).cloned()).collect();
@@ -91,7 +152,7 @@ pub fn ended_runs(job: &JobInfo) -> Vec<RunDetails> {
 /// Returns the id of the active run of a job, or else of the newest. `None` if there is no job with this id. Fails if the job has
 /// not run yet.
 pub async fn last_run(master: &MasterClient, job: &str) -> anyhow::Result<Option<String>> {
-    let Some(answer) = find_job(master, job).await? else { return Ok(None) };
+    let Some(answer) = find_own_job(master, job).await? else { return Ok(None) };
     let latest = ended_runs(&answer).into_iter().rev().max_by_key(|run| run.created_at.0);
     let last = || latest.map(|run| format!("{job}/{}", run.id));
     let run = active_run(job, &answer)?.or_else(last);
@@ -102,7 +163,14 @@ pub async fn last_run(master: &MasterClient, job: &str) -> anyhow::Result<Option
 /// Returns the ended runs of a job that came before this one, the latest first.
 pub async fn runs_before(master: &MasterClient, run: &RunId) -> anyhow::Result<Vec<RunId>> {
     let job = find_job(master, run.job.as_str()).await?;
-    let ended = job.as_ref().map(ended_runs).unwrap_or_default();
+    let mut ended = job.as_ref().map(ended_runs).unwrap_or_default();
+    // Like the masters, when they choose the run that another one continues.
+    let is_own = |other: &&RunDetails| other.id == run.name();
+    let own = job.iter().flat_map(|job| runs_left(job, false)).chain(&ended).find(is_own);
+    let submitter = own.and_then(|own| own.submitter.clone());
+    if ended.iter().any(|other| other.id != run.name() && other.submitter == submitter) {
+        ended.retain(|other| other.submitter == submitter);
+    }
     let later = ended.iter().position(|other| other.id == run.name()).map_or(0, |own| own + 1);
     Ok(ended.iter().skip(later).filter_map(|other| run_id(&format!("{}/{}", run.job, other.id))).collect())
 }

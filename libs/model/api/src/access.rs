@@ -135,7 +135,7 @@ described_objects! {
         /// Slurm's partitions, such as `gpu=node[1-4]`, `fast=ATTRIBUTE:VALUE` or `all=*`. An added one replaces that of its name, and `NAME=` removes it.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub partitions: Option<Vec<String>>,
-        /// The priorities of Slurm's `--qos`, such as `high=10`, likewise.
+        /// The priorities of Slurm's `--qos`, such as `urgent=10` or `short=queue:1`, likewise.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub qos: Option<Vec<String>>,
         /// The highest `priority` of its apps, pods and jobs.
@@ -144,6 +144,12 @@ described_objects! {
         /// MiB that the results and checkpoints of its jobs may take.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub max_results: Option<u64>,
+        /// The `maxRunSeconds` of runs whose jobs have none.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub default_run_seconds: Option<u32>,
+        /// The highest `maxRunSeconds` of its runs.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub max_run_seconds: Option<u32>,
         /// Most tasks of all apps and jobs of the group.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub max_tasks: Option<u64>,

@@ -10,12 +10,13 @@ use crate::RunDetails;
 pub const USAGE_DAYS_DEFAULT: u32 = 30;
 
 described_objects! {
-    /// A run in the list of all runs. For one that has ended, labels, resources and the limit are those that its job has now.
+    /// A run in the list of all runs. One that has ended has the labels that its job has now. Of one that only the history has, the
+    /// only label is `GANTRY_RECORDED`.
     pub struct RunSummary {
         #[serde(flatten)]
         pub run: RunDetails,
         pub labels: BTreeMap<String, String>,
-        /// What its tasks hold together. Without tasks: what it needs to start.
+        /// What its tasks hold together. Without tasks: what it has asked for, and for an elastic run that has ended, the most that it held.
         pub cpus: f64,
         /// The same for memory, in MiB.
         pub mem: u64,
@@ -25,6 +26,15 @@ described_objects! {
         pub time_limit_seconds: Option<u32>,
         /// When its first task ran, or the first since an eviction.
         pub started_at: Option<Timestamp>,
+        /// The description of its job. The history has the command of a job without one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub description: Option<String>,
+        /// The number of the run that it is a part of, by the label `GANTRY_PART_OF`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub part_of: Option<u64>,
+        /// With `waits=true`: why it waits, if it does.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub waiting: Option<crate::QueuedRun>,
     }
 
     /// The CPU and GPU hours that tasks have reserved.

@@ -105,6 +105,28 @@ described_objects! {
         /// Extension: why the run has failed.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub reason: Option<String>,
+        /// Extension: the name of the token that has started it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub submitter: Option<String>,
+        /// Extension: the Unix user that this token is bound to.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub unix_user: Option<String>,
+        /// Extension: what its tasks have used.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub used: Option<UsedInfo>,
+        /// Extension: the latest sizes of an elastic run, the oldest first.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub sizes: Vec<RunSize>,
+    }
+
+    /// What tasks have used from their start to their end.
+    #[derive(Copy, PartialEq)]
+    #[schemars(rename = "Used")]
+    pub struct UsedInfo {
+        /// The most memory that one task had at a time, without cached files.
+        pub peak_mem_bytes: u64,
+        /// The processor time of all of them.
+        pub cpu_seconds: f64,
     }
 
     /// A run of a job.
@@ -123,6 +145,16 @@ described_objects! {
         /// Extension: the indexes of a numbered array that neither run nor have succeeded.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub index_ranges: Vec<IndexRangeInfo>,
+        /// Extension: the latest sizes of an elastic run, the oldest first.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub sizes: Vec<RunSize>,
+        /// Extension: the instances that an elastic run has given up, each as the id of its tasks up to `._app.`. Their files
+        /// are no results of the run.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub removed_instances: Vec<String>,
+        /// Extension: the run whose checkpoint it has taken over.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub resumed: Option<String>,
         /// Extension: how often its tasks were started.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub attempts: Option<u32>,
@@ -164,6 +196,9 @@ described_objects! {
         /// Extension: the Unix user that this token is bound to.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub unix_user: Option<String>,
+        /// Extension: what those of its tasks have used that have ended.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub used: Option<UsedInfo>,
         /// With `dependents=true`: the jobs that depend on its job, directly or not, each after its dependencies.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub dependents: Option<Vec<DependentRun>>,
@@ -187,10 +222,14 @@ described_objects! {
         /// Variables for all its tasks, in place of any that have the same names.
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         pub env: BTreeMap<String, String>,
-        /// Takes over the checkpoints and variables of the run with this id. `latest` stands for the job's latest run with
+        /// Takes over the definition, the variables and the checkpoints of the run with this id. `latest` stands for your latest run with
         /// checkpoints, and `previous` continues from the checkpoints before that run's last ones.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub resume: Option<String>,
+        /// The whole job for this run, in place of the saved one or that of the resumed run.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schemars(extend("allOf" = [reference("Job")]))]
+        pub definition: Option<Value>,
         /// It waits for all of these. If one can no longer come true, it is stopped.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub after: Vec<AwaitedRunInfo>,
@@ -259,6 +298,9 @@ described_objects! {
         /// Extension: what has displaced it. That costs no attempt.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub eviction: Option<EvictionInfo>,
+        /// Extension: what it has used, once it has ended.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub used: Option<UsedInfo>,
     }
 
     /// The indexes of a run. `pending`, `running`, `succeeded` and `failed` add up to `total`.
@@ -277,6 +319,20 @@ described_objects! {
         pub skipped: u32,
         /// The lowest 1,000 indexes that have failed.
         pub failed_indexes: Vec<u32>,
+        /// Second tasks that slow indexes have got, if there were any.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub backup_tasks: Option<u32>,
+        /// Those of them that have succeeded first.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub backup_wins: Option<u32>,
+    }
+
+    /// From `at` on, the role with a range had so many instances.
+    #[schemars(inline)]
+    pub struct RunSize {
+        pub at: Timestamp,
+        /// 0 while the run waits in the queue again.
+        pub instances: u32,
     }
 
     /// The indexes of an array from `first` to `last`.
@@ -295,6 +351,12 @@ described_objects! {
         pub running: usize,
         /// Those that have ended with 0.
         pub succeeded: u32,
+        /// The least that `total` can be, if the run is elastic.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub min: Option<u32>,
+        /// The most that it can be.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub max: Option<u32>,
     }
 
     /// The runs of a job that wait for an agent.
@@ -314,6 +376,16 @@ described_objects! {
         /// Extension: why the run waits.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub reason: Option<String>,
+        /// Extension: the kind of that reason: `RESOURCES`, `QUOTA`, `DEPENDENCY`, `AGENT`, `RETRY` or `HEALTH`. It is
+        /// `SPARE` if the run works, and only could use more.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub cause: Option<Keyword>,
+        /// Extension: its number, if it has one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub number: Option<u64>,
+        /// Extension: the description of its job, if it has a number.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub description: Option<String>,
         /// Extension: its place in the queue, if it waits for resources.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub standing: Option<StandingInfo>,

@@ -129,6 +129,9 @@ pub const JOB_PORTS_MAX: u64 = 50_000;
 /// Time between the notice of a planned end and SIGTERM. The drain of a machine waits for it. 422 beyond.
 pub const NOTICE_SECONDS_MAX: u32 = 3600;
 
+/// Longest time for which room has to stay free before an elastic run grows into it.
+pub const GROW_AFTER_SECONDS_MAX: u32 = 86_400;
+
 /// Time without a leader after which an agent ends a task (`stopAfterSeconds`). The leader waits for longer before
 /// another task takes its place, and allows for clocks that differ by some seconds after a day. 422 beyond.
 pub const STOP_AFTER_SECONDS_MAX: u32 = 86_400;

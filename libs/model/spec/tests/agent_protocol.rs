@@ -77,6 +77,7 @@ fn report(state: TaskState) -> TaskReport {
         unhealthy_kill: true,
         exit: None,
         memory_kills: 0,
+        used: None,
         image: None,
         fault: None,
         containers: Box::default(),

@@ -16,7 +16,12 @@ pub(super) fn job_problems(
     entry: &JobEntry,
 ) -> Vec<Problem> {
     let id = &entry.job.id;
-    let failure = job_failure(state, entry).map(|(reason, since)| (Severity::Warning, reason, since));
+    // Whoever starts a run by hand gets its result, and nobody else has to act on it.
+    let starts_by_itself = !entry.job.schedules.is_empty()
+        || !entry.job.dependencies.is_empty()
+        || state.dependents.contains_key(id);
+    let failure = if starts_by_itself { job_failure(state, entry) } else { None };
+    let failure = failure.map(|(reason, since)| (Severity::Warning, reason, since));
     let waiting = || {
         let is_late = |at: Timestamp| now.millis_since(at) >= EXPECTED_MILLIS;
         let mut late = state.runs_of(id).filter(|run| {
@@ -27,7 +32,9 @@ pub(super) fn job_problems(
         Some((Severity::Notice, ProblemReason::RunUnplaced { missing, wait }, run.info.created_at))
     };
     let stuck = || {
-        let (run, wait) = state.runs_of(id).find_map(|run| Some((run, run_waits.away_reason(run)?)))?;
+        let (run, wait) = state.runs_of(id).find_map(|run| {
+            Some((run, run_waits.away_reason(run).or_else(|| run_waits.failing_instance(run))?))
+        })?;
         Some((
             Severity::Notice,
             ProblemReason::RunStuck { run: run.info.id.clone(), wait },

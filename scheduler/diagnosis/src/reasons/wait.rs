@@ -119,7 +119,7 @@ pub enum WaitReason {
     ImageCheckLapsed { cause: Option<String> },
     #[error("its container is paused: `docker unpause` on its machine lets it continue")]
     ContainerPaused,
-    #[error("no health check result yet (checks begin {0} s after the start)")]
+    #[error("no health check result yet (the first check is due within {0} s of the start)")]
     NoHealthResult(u32),
     /// The CLI of 0.3.0 tests the beginning of this text.
     #[error("the task is not healthy: {cause}{}{}", refused_text(*.fault, *.names_port), grace_text(*.grace))]
@@ -435,6 +435,13 @@ pub enum RunWait {
     Retry { at: Timestamp, failure: String },
     #[error("role {role} starts when {instance} passes its health checks{}", after(": ", .failure))]
     NotHealthy { role: Arc<str>, instance: String, failure: Option<String> },
+    #[error("{instance} does not pass its health checks{}", after(": ", .failure))]
+    Unhealthy { instance: String, failure: Option<String> },
+    #[error(
+        "its constraints need agent {host}, which is {}",
+        if *.is_lost { "lost" } else { "cordoned or drained" }
+    )]
+    NeedsAgent { host: String, is_lost: bool },
     #[error("agent {host} has not responded for {seconds} s, with {} of the run", tasks_text(*.tasks))]
     AgentSilent { host: String, seconds: u64, tasks: usize },
     #[error("agent {host} is lost, with {} of the run", tasks_text(*.tasks))]
@@ -449,9 +456,44 @@ pub enum RunWait {
         "{lost}; the run fails if the agent is not back by {at}, and `clusterctl stop {run}` stops it now"
     )]
     UntilExpunged { lost: Box<Self>, at: Timestamp, run: RunId },
+    #[error("it runs with {size} of up to {most} instances, and has no room for more: {reason}")]
+    CannotGrow { size: u32, most: u32, reason: Arc<PlacementReason> },
+    #[error(
+        "it runs with {size} of up to {most} instances, and grows once the free room has lasted {seconds} s"
+    )]
+    WillGrow { size: u32, most: u32, seconds: u32 },
+    #[error("it changes its size once all instances have saved and ended")]
+    Resizing,
+    #[error("slow indexes wait for backup tasks: {0}")]
+    NoBackupTask(Arc<PlacementReason>),
 }
 
 impl RunWait {
+    /// Returns its kind, for programs.
+    pub fn cause(&self) -> &'static str {
+        match self {
+            Self::Unplaced { reason, .. } => match **reason {
+                PlacementReason::OverMaximum(_) => "QUOTA",
+                PlacementReason::Awaits(_) | PlacementReason::AfterRun(_) => "DEPENDENCY",
+                PlacementReason::NoAgent => "AGENT",
+                _ => "RESOURCES",
+            },
+            Self::TaskTooLarge { .. } | Self::TooLarge(_) => "RESOURCES",
+            Self::OverLimit(_) => "QUOTA",
+            Self::Retry { .. } => "RETRY",
+            Self::CannotGrow { .. } | Self::WillGrow { .. } | Self::Resizing | Self::NoBackupTask(_) => {
+                "SPARE"
+            }
+            Self::NotHealthy { .. } | Self::Unhealthy { .. } => "HEALTH",
+            Self::DataLost { .. }
+            | Self::NeedsAgent { .. }
+            | Self::AgentSilent { .. }
+            | Self::AgentLost { .. }
+            | Self::UntilStopped { .. }
+            | Self::UntilExpunged { .. } => "AGENT",
+        }
+    }
+
     /// Whether agents were declined for too few CPUs or too little memory.
     pub fn lacks_cpus_or_memory(&self) -> bool {
         match self {

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::RunId;
-use planner::placement::RunReasons;
+use planner::placement::{PlacementReason, RunReasons};
 use spec::app::UnreachableStrategy;
 use spec::job::Job;
 use spec::primitives::resources::Resources;
 use state::agent_condition::ObservedConditions;
-use state::feasibility::CapacityShortfall;
+use state::feasibility::{AppTaskCounts, CapacityShortfall};
 use state::{Agent, Goal, Presence, Run, State, Task, definitions_of};
 
 use super::quotas::for_maximum;
@@ -27,6 +27,8 @@ pub struct RunWaits<'s> {
     away: BTreeMap<&'s RunId, &'s Agent>,
     /// The host names of several agents ([`Agent::name_in_commands`]).
     shared_hosts: BTreeSet<&'s str>,
+    /// Whether any agent is lost or cordoned.
+    has_closed_agents: bool,
 }
 
 /// Returns why a run of a job would not fit into the idle cluster. Lost agents count, since they may come back.
@@ -56,7 +58,9 @@ impl<'s> RunWaits<'s> {
             }
         }
         let shared_hosts = Agent::shared_hosts(state.agents.values());
-        Self { state, waiting_runs, agents, away, shared_hosts }
+        let has_closed_agents =
+            state.agents.values().any(|agent| agent.presence == Presence::Lost || agent.is_cordoned());
+        Self { state, waiting_runs, agents, away, shared_hosts, has_closed_agents }
     }
 
     /// Returns why a run waits. `None` if it goes on, or is about to be placed.
@@ -69,12 +73,43 @@ impl<'s> RunWaits<'s> {
         self.room_reason(run)
             .or_else(|| self.away_reason(run))
             .or_else(|| self.health_reason(run))
+            .or_else(|| self.failing_instance(run))
             .or_else(next_attempt)
+    }
+
+    /// Returns why a run waits, or else why it has less than it could use.
+    pub fn reason_or_wish(&self, run: &Run) -> Option<RunWait> {
+        self.reason(run).or_else(|| self.spare_reason(run))
+    }
+
+    fn spare_reason(&self, run: &Run) -> Option<RunWait> {
+        if run.is_ending() {
+            return None;
+        }
+        let is_restarted_by_failure = run.gang.as_ref().is_some_and(|gang| gang.has_open_failure);
+        if run.is_choosing_size() && self.has_started(run) && !is_restarted_by_failure {
+            return Some(RunWait::Resizing);
+        }
+
+        let reason = self.waiting_runs.get(&run.info.id)?.clone();
+        if matches!(*reason, PlacementReason::NoBackupTask(_)) {
+            return Some(RunWait::NoBackupTask(reason));
+        }
+        let role = run.job.elastic_role()?;
+        let (size, most) = (role.instances, role.most_instances());
+        match *reason {
+            PlacementReason::BelowMaximum(Some(_)) => Some(RunWait::CannotGrow { size, most, reason }),
+            PlacementReason::BelowMaximum(None) => {
+                Some(RunWait::WillGrow { size, most, seconds: role.growth_delay_seconds() })
+            }
+            _ => None,
+        }
     }
 
     /// Returns why a run has no agent yet: none has room, or a limit of its group leaves none.
     pub fn room_reason(&self, run: &Run) -> Option<RunWait> {
-        let no_room = self.waiting_runs.get(&run.info.id).cloned().map(|reason| match self.shortfall(run) {
+        let reason = self.waiting_runs.get(&run.info.id).filter(|reason| !reason.is_about_spare_capacity());
+        let no_room = reason.cloned().map(|reason| match self.shortfall(run) {
             Some(shortfall @ CapacityShortfall::Task { kind, .. }) => {
                 RunWait::TaskTooLarge { kind, shortfall }
             }
@@ -85,10 +120,10 @@ impl<'s> RunWaits<'s> {
                     let wipe = SuggestedCommand::Wipe(self.named(agent));
                     RunWait::DataLost { reason, host: agent.info.hostname.clone(), wipe }
                 }
-                None => {
+                None => self.needed_agent(run, &reason).unwrap_or_else(|| {
                     let advice = for_maximum(self.state, &reason, || resources_of(&run.job));
                     RunWait::Unplaced { reason, advice }
-                }
+                }),
             },
         });
         let over_limit = || run.info.over_limit.clone().map(RunWait::OverLimit);
@@ -106,6 +141,46 @@ impl<'s> RunWaits<'s> {
         let agents = self.state.job_claims(&run.info.id.job).filter(|claim| claim.has_data);
         let mut agents = agents.filter_map(|claim| self.state.agents.get(&claim.agent));
         agents.find(|agent| agent.presence == Presence::Lost).map(AsRef::as_ref)
+    }
+
+    /// Returns an agent that takes no tasks, if the constraints of a run leave too few others. What those lack would only mislead.
+    fn needed_agent(&self, run: &Run, reason: &PlacementReason) -> Option<RunWait> {
+        let takes_tasks = |agent: &Agent| agent.presence != Presence::Lost && !agent.is_cordoned();
+        let is_about_agents = matches!(reason, PlacementReason::Declined(_) | PlacementReason::Gang(..));
+        if !is_about_agents || run.job.run.placement.constraints.is_empty() || !self.has_closed_agents {
+            return None;
+        }
+
+        definitions_of(&run.job).iter().find_map(|app| {
+            let requirements = self.state.requirements_of_run(app);
+            let counts = AppTaskCounts::default();
+            let allowed = self
+                .state
+                .agents
+                .values()
+                .filter(|agent| requirements.unmet(agent.view(), &counts).next().is_none());
+            let (open, closed): (Vec<_>, Vec<_>) = allowed.partition(|agent| takes_tasks(agent));
+            // Instances with a fixed port need an agent each.
+            let needed = if requirements.ports.fixed.is_empty() { 1 } else { app.instances.max(1) as usize };
+            let agent = closed.first().filter(|_| open.len() < needed)?;
+            Some(RunWait::NeedsAgent {
+                host: agent.info.hostname.clone(),
+                is_lost: agent.presence == Presence::Lost,
+            })
+        })
+    }
+
+    /// Returns an instance that runs, and has failed its health checks repeatedly.
+    pub fn failing_instance(&self, run: &Run) -> Option<RunWait> {
+        if !run.job.has_health_checks() || run.is_ending() {
+            return None;
+        }
+        self.state.tasks_of_run(&run.info.id).find_map(|task| {
+            let failing =
+                task.health.iter().find(|result| !result.alive && result.consecutive_failures > 1)?;
+            let instance = task.identity.as_ref()?.name();
+            Some(RunWait::Unhealthy { instance, failure: failing.last_failure_cause.clone() })
+        })
     }
 
     fn named(&self, agent: &Agent) -> NamedAgent {

@@ -170,7 +170,21 @@ fn index_of(apps: &mut Vec<JsonApp>, app: &Arc<App>) -> u32 {
 /// Adds the order to kill a task. The `reason` is only known when the kill is decided: the state does not keep it.
 fn kill_task(assignments: &mut Assignments, task: &Task, reason: &'static str) {
     let kill = KillTask::new(task.id.clone(), task.app.kill_grace_millis());
-    assignments.to_kill.push(KillTask { notice: task.notice, reason: reason.into(), ..kill });
+    let cause = cause_for(task).into();
+    assignments.to_kill.push(KillTask { notice: task.notice, reason: reason.into(), cause, ..kill });
+}
+
+/// Returns what the task of a run is told about its end.
+fn cause_for(task: &Task) -> &'static str {
+    if task.id.run().is_none() {
+        ""
+    } else if task.evicted.is_some() {
+        KillTask::EVICTED
+    } else if task.is_migrating {
+        KillTask::DRAINED
+    } else {
+        ""
+    }
 }
 
 /// Splits a message that is too large. The complete set becomes changes with the definitions, followed by a

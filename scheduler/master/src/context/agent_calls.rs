@@ -1,6 +1,7 @@
 //! Calls agents through tunnels.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -55,13 +56,14 @@ impl MasterContext {
     /// have one too or count as silent. A request that needs agents would otherwise fail for no lasting reason.
     pub async fn wait_for_agents(&self) {
         let have_returned = || {
-            let (state, conditions) = (self.state(), self.agent_conditions().borrow().clone());
+            let conditions = self.agent_conditions().borrow().clone();
             let is_expected = |it: &Arc<AgentCondition>| it.is_disconnected && it.silent_since.is_none();
-            let is_there = |agent: &Arc<Agent>| {
-                agent.presence == Presence::NotLost
-                    && conditions.get(&agent.id).is_none_or(|it| !it.is_silent_or_disconnected())
-            };
-            state.agents.values().any(is_there) && !conditions.values().any(is_expected)
+            self.present_agents() > 0 && !conditions.values().any(is_expected)
+        };
+        let get_sessions = async {
+            while self.agent_sessions.load(Ordering::Relaxed) < self.present_agents() {
+                sleep(RETURN_CHECK_INTERVAL).await;
+            }
         };
         let waiting = async {
             self.conditions_known(self.current_leadership().term).await;
@@ -69,9 +71,19 @@ impl MasterContext {
                 sleep(RETURN_CHECK_INTERVAL).await;
             }
             // A new agent is in the state a moment before it has its session.
-            let _others_keep_coming = timeout(SESSION_TIMEOUT, self.placement_holds.closed()).await;
+            let _others_keep_coming = timeout(SESSION_TIMEOUT, get_sessions).await;
         };
         let _goes_on_with_those_there = timeout(RETURN_TIMEOUT, waiting).await;
+    }
+
+    /// Returns the number of agents that are not known to be away.
+    fn present_agents(&self) -> usize {
+        let (state, conditions) = (self.state(), self.agent_conditions().borrow().clone());
+        let is_there = |agent: &&Arc<Agent>| {
+            agent.presence == Presence::NotLost
+                && conditions.get(&agent.id).is_none_or(|it| !it.is_silent_or_disconnected())
+        };
+        state.agents.values().filter(is_there).count()
     }
 
     /// Like [`Self::call_agent`], with the agent's host name in errors.

@@ -44,6 +44,12 @@ pub enum PlacementReason {
     /// What the leader has sent, or what an agent has answered to a pre-pull.
     #[error("{0}")]
     Told(String),
+    /// An elastic run works below its maximum: why it finds no more room, or `None` if it only waits to see whether room stays free.
+    #[error("{}", .0.as_ref().map_or_else(|| "room is free".to_owned(), ToString::to_string))]
+    BelowMaximum(Option<Box<Self>>),
+    /// Slow indexes of an array get no backup task.
+    #[error("{0}")]
+    NoBackupTask(Box<Self>),
 }
 
 impl PlacementReason {
@@ -55,15 +61,24 @@ impl PlacementReason {
                 let examples = all.iter_mut().filter_map(|declined| declined.example.as_mut());
                 examples.for_each(|(_, reason)| reason.hide_outside(group));
             }
-            Self::Gang(_, reason) | Self::WithoutOldTask(reason) => reason.hide_outside(group),
+            Self::Gang(_, reason)
+            | Self::WithoutOldTask(reason)
+            | Self::BelowMaximum(Some(reason))
+            | Self::NoBackupTask(reason) => reason.hide_outside(group),
             Self::Awaits(run) => _ = run.take_if(|run| !group.contains(&run.job.path())),
             // The run is one of the same job, and the group encloses what waits.
             Self::NoAgent
             | Self::AfterRun(_)
             | Self::OverMaximum(_)
             | Self::AwaitsVictims(_)
+            | Self::BelowMaximum(None)
             | Self::Told(_) => {}
         }
+    }
+
+    /// Whether the run goes on, and only could use more.
+    pub fn is_about_spare_capacity(&self) -> bool {
+        matches!(self, Self::BelowMaximum(_) | Self::NoBackupTask(_))
     }
 
     /// Whether agents were declined for too few CPUs or too little memory.

@@ -56,7 +56,7 @@ const GPU_WEIGHT: u64 = 4 * IMBALANCE_WEIGHT_MAX * FULL_SHARE;
 const GPUS_COMPARED_MAX: u64 = 1 << 32;
 /// Weight of what a task adds to the gap, compared with how full the agent is, on an agent of
 /// [`IMBALANCE_CORES`]. Among the values from 0 to 32 and the gap alone, this one was the best or second best
-/// for every mix of tasks (see the packing figures in docs/performance.md).
+/// for every mix of tasks (`cargo xtask bench pack --mix`).
 const IMBALANCE_WEIGHT: f64 = 16.0;
 const IMBALANCE_CORES: f64 = 32.0;
 /// Upper bound of the weight, for any size of agent.

@@ -1,8 +1,17 @@
 //! Finds room for a demand that does not fit now: by evicting other tasks, or by waiting for them to end. Pure.
 //!
-//! Both are one search. `occupancy` reads what could leave the agents, `terms` says what may and at what price, and `choice`
-//! finds the cheapest places, within the `allowance` of each quota. Whether a task fits is decided by `feasibility`, as in
-//! placement.
+//! Both are one search, which [`crate::queue`] asks for, and explains with a worked case:
+//!
+//! 1. `occupancy` reads the agents as *sites*, and what could leave them as *occupants*. An occupant is a task, or all instances of a
+//!    run with roles, which only leave together. Those of an elastic run leave one by one.
+//! 2. `terms` gives each occupant a price, or none if it has to stay. For an eviction the price is, in the order of weight: the harm
+//!    (a restart, a service below its healthy minimum, data that cannot move), the priority, the size, and the age. For waiting it is
+//!    the time at which the occupant ends.
+//! 3. `choice` places one task after the other on the site where that costs least, within the `allowance` of each quota. Then it spares
+//!    the occupants that turned out not to be needed.
+//!
+//! Whether a task fits is decided by `feasibility`, as in placement. Tasks that are stopping already count as room, so a search that is
+//! repeated while its victims stop evicts no more.
 
 mod allowance;
 mod choice;
@@ -51,7 +60,7 @@ pub struct Room {
 /// Tasks to evict for one reason.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Victims {
-    /// The tasks; of a run with roles all of them.
+    /// The tasks; of a run with roles all of them, unless it is elastic.
     pub tasks: Vec<TaskId>,
     /// Why they have to give way.
     pub cause: EvictionCause,
@@ -348,7 +357,12 @@ pub(crate) fn take_up_to(count: u32, needed: &Resources, left: &mut Resources) -
 /// Returns a priority that no task is below.
 fn lowest_priority(state: &State) -> i32 {
     let of_apps = state.apps.values().map(|entry| entry.app.priority);
-    of_apps.chain(state.jobs.values().map(|entry| entry.job.priority)).min().unwrap_or(i32::MAX)
+    let of_runs = state.runs.values().filter_map(|run| run.info.own_priority);
+    of_apps
+        .chain(state.jobs.values().map(|entry| entry.job.priority))
+        .chain(of_runs)
+        .min()
+        .unwrap_or(i32::MAX)
 }
 
 /// Returns the time before which an app or a run evicts nothing, because it was evicted itself; `None` if it never was.

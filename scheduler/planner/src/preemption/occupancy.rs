@@ -46,6 +46,8 @@ pub(super) struct Tenant<'a> {
     pub(super) healthy_min: Option<u32>,
     /// For members: how many healthy tasks must stay, so that a majority serves.
     pub(super) needed: u32,
+    /// For an elastic run: its instances above the minimum.
+    pub(super) surplus: u32,
 }
 
 /// Tasks that leave together.
@@ -61,6 +63,8 @@ pub(super) struct Occupant {
     pub(super) is_replaced: bool,
     pub(super) is_healthy: bool,
     pub(super) has_volumes: bool,
+    /// Whether it is an instance of a role with a range.
+    pub(super) is_elastic: bool,
     pub(super) placed_at: Timestamp,
     /// The time by which it will be gone without an eviction, if it has a limit.
     pub(super) ends_at: Option<Timestamp>,
@@ -147,8 +151,13 @@ impl<'a> Occupancy<'a> {
             of_owner.extend(std::iter::from_fn(|| tasks.next_if(is_sibling)));
             let run = first.id.run().and_then(|run| self.state.runs.get(run)).map(Arc::as_ref);
             self.add_tenant(&first.id.instance.owner);
+            let elastic = run.and_then(Run::elastic_role);
+            if let Some((role, tenant)) = elastic.as_ref().zip(self.tenants.last_mut()) {
+                let staying = of_owner.iter().filter(|task| role.has(task) && !is_stopping(task)).count();
+                tenant.surplus = (staying as u32).saturating_sub(*role.range.start());
+            }
             // The instances of a gang that are not stopping already leave together.
-            let is_gang = run.is_some_and(|run| run.gang.is_some());
+            let is_gang = run.is_some_and(|run| run.gang.is_some()) && elastic.is_none();
             if is_gang {
                 of_owner.sort_by_key(|task| is_stopping(task));
             }
@@ -162,6 +171,7 @@ impl<'a> Occupancy<'a> {
                     is_replaced: is_stopping(tasks[0]) && is_replaced(self.state, tasks[0]),
                     is_healthy: tasks[0].is_healthy(),
                     has_volumes: false,
+                    is_elastic: elastic.as_ref().is_some_and(|role| role.has(tasks[0])),
                     placed_at: tasks[0].staged_at,
                     ends_at: Some(self.now),
                 });
@@ -177,7 +187,12 @@ impl<'a> Occupancy<'a> {
             _ => false,
         });
         if let Some(sibling) = sibling {
-            return self.tenants.push(Tenant { owner, ..*sibling });
+            return self.tenants.push(Tenant {
+                owner,
+                priority: state.priority_of_owner(owner),
+                surplus: 0,
+                ..*sibling
+            });
         }
         let next = self.groups.len();
         let group = match state.quotas().is_empty() {
@@ -201,6 +216,7 @@ impl<'a> Occupancy<'a> {
             group,
             healthy_min,
             needed,
+            surplus: 0,
         });
     }
 

@@ -139,6 +139,8 @@ pub(super) struct EvictionTerms<'a> {
     evictor: Evictor<'a>,
     /// By tenant: its healthy tasks that stay.
     healthy: Vec<u32>,
+    /// By tenant: the instances of its role with a range that are gone.
+    elastic_gone: Vec<u32>,
     /// By group: what it holds with the occupants that stay, and its guarantee.
     shares: Vec<(Resources, Resources)>,
 }
@@ -149,7 +151,8 @@ impl<'a> EvictionTerms<'a> {
         for (group, number) in &occupancy.groups {
             shares[*number] = (Resources::default(), state.guarantee_of(group));
         }
-        let mut terms = Self { occupancy, evictor, healthy: vec![0; occupancy.tenants.len()], shares };
+        let healthy = vec![0; occupancy.tenants.len()];
+        let mut terms = Self { occupancy, evictor, elastic_gone: healthy.clone(), healthy, shares };
         (0..occupancy.occupants.len()).for_each(|occupant| terms.count_gone(occupant, false));
         terms
     }
@@ -179,11 +182,12 @@ impl Terms for EvictionTerms<'_> {
             _ => Harm::Restart,
         };
         // Of equal priorities borrowers go first, or a guarantee would be taken back from them afterwards. Then runs do, as
-        // services come first in the queue, and then the tasks of services that are not healthy.
+        // services come first in the queue, and of these the ones that only shrink. Unhealthy tasks go before healthy ones.
         let is_service = tenant.healthy_min.is_some();
+        let only_shrinks = occupant.is_elastic && self.elastic_gone[occupant.tenant] < tenant.surplus;
         let rank = i64::from(is_guaranteed) * 4
             + i64::from(is_service) * 2
-            + i64::from(is_service && occupant.is_healthy);
+            + i64::from(if is_service { occupant.is_healthy } else { !only_shrinks });
         Some(VacancyPrice {
             harm,
             level: i64::from(tenant.priority) * 8 + rank,
@@ -197,6 +201,10 @@ impl Terms for EvictionTerms<'_> {
         let occupant = &self.occupancy.occupants[occupant];
         if occupant.is_stopping {
             return;
+        }
+        if occupant.is_elastic {
+            let gone = &mut self.elastic_gone[occupant.tenant];
+            *gone = if is_gone { *gone + 1 } else { gone.saturating_sub(1) };
         }
         let (share, _) = &mut self.shares[self.occupancy.tenants[occupant.tenant].group];
         let (healthy, count) = (&mut self.healthy[occupant.tenant], u32::from(occupant.is_healthy));

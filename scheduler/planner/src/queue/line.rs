@@ -17,6 +17,8 @@ use crate::placement::{PlacementReason, Priority};
 pub(super) struct LineClass {
     pub(super) is_best_effort: bool,
     pub(super) priority: Priority,
+    /// The `queuePriority` of a run.
+    pub(super) queue_priority: i32,
     /// The share group.
     pub(super) group: GroupId,
     /// `None` for apps, and for runs without one.
@@ -74,6 +76,7 @@ pub(super) struct ClassRank {
     is_best_effort: bool,
     priority: Reverse<Priority>,
     has_guaranteed_share: bool,
+    queue_priority: Reverse<i32>,
     /// The bits of a number that is not negative, which have the same order.
     share: u64,
     /// The same for the submitter.
@@ -94,6 +97,11 @@ pub(super) struct Served {
 impl LineClass {
     pub(super) fn account(&self) -> Option<Account> {
         self.submitter.clone().map(|name| (self.group.clone(), name))
+    }
+
+    /// Whether its lines go before those of another class of the same priority, even if these hold room already.
+    pub(super) fn overtakes(&self, other: &Self) -> bool {
+        self.priority == other.priority && self.queue_priority > other.queue_priority
     }
 
     /// Whether apps wait in these lines, and not runs.
@@ -120,6 +128,7 @@ impl LineClass {
             is_best_effort: self.is_best_effort,
             priority: Reverse(self.priority),
             has_guaranteed_share: below.is_none(),
+            queue_priority: Reverse(self.queue_priority),
             share: share.to_bits(),
             own_share: largest_part(&own.unwrap_or_default().plus(&served.added), &capacity).to_bits(),
             last_turn: served.last_turn,

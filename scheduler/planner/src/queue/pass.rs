@@ -43,6 +43,8 @@ pub(crate) struct PassSettings<'a> {
     pub(crate) takes_runs: bool,
     /// Whether resources were freed that the next sweep will hand out.
     pub(crate) is_sweep_near: bool,
+    /// Whether a run asks for spare capacity, even if no line is due.
+    pub(crate) has_spare_demands: bool,
     /// Nothing is evicted before this time.
     pub(crate) evicts_from: Timestamp,
 }
@@ -125,7 +127,7 @@ impl<'a> QueuePass<'a> {
         let due = queue.due.values().flatten().take(LINES_COUNTED_MAX);
         let tasks_count = due.filter_map(|(_, key)| tasks_of(key)).fold(0, u32::saturating_add);
         let mut planner = Planner::begin(index, state, tasks_count, options);
-        if !queue.due.is_empty() {
+        if !queue.due.is_empty() || settings.has_spare_demands {
             for kept in &mut settings.kept {
                 kept.against = kept.against.at(state.priority_of_owner(&kept.holder));
                 planner.reserve(kept.clone());
@@ -327,7 +329,9 @@ impl<'a> QueuePass<'a> {
                 && self.is_below_guarantee(&of_turn.group)
                 && !self.is_below_guarantee(&of_hold.group)
         };
-        *key != *turn.key && hold.binds(of_turn.priority, own, is_ahead) && !takes_back()
+        let overtakes =
+            !hold.has_victims && of_turn.overtakes(of_hold) && !self.is_below_guarantee(&of_hold.group);
+        *key != *turn.key && hold.binds(of_turn.priority, own, is_ahead) && !overtakes && !takes_back()
     }
 
     /// Whether a group has less than its guarantee of each resource that this names, with the places of this pass.

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::ids::{AppId, JobId};
 use state::{Event, State};
 
-/// An app or a job.
+/// An app, a job, or a run whose priority does not follow its job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PrioritySource {
     App(AppId),
     Job(JobId),
+    Run(base::ids::RunId),
 }
 
 /// The priorities other than 0.
@@ -26,7 +27,9 @@ impl KnownPriorities {
         let apps = state.apps.iter().filter(|(_, entry)| entry.app.priority != 0);
         let jobs = state.jobs.iter().filter(|(_, entry)| entry.job.priority != 0);
         let apps = apps.map(|(id, _)| PrioritySource::App(id.clone()));
-        let changed = apps.chain(jobs.map(|(id, _)| PrioritySource::Job(id.clone()))).collect();
+        let runs = state.runs.iter().filter(|(_, run)| run.info.own_priority.is_some());
+        let runs = runs.map(|(id, _)| PrioritySource::Run(id.clone()));
+        let changed = apps.chain(jobs.map(|(id, _)| PrioritySource::Job(id.clone()))).chain(runs).collect();
         Self { changed, ..Self::default() }
     }
 
@@ -36,7 +39,16 @@ impl KnownPriorities {
                 self.changed.push(PrioritySource::App(id.clone()))
             }
             Event::JobChanged { id } => self.changed.push(PrioritySource::Job(id.clone())),
+            Event::RunChanged { run } => self.note_run(&run.info),
+            Event::RunEnded { run } => self.note_run(&run.info),
             _ => {}
+        }
+    }
+
+    fn note_run(&mut self, run: &state::RunInfo) {
+        let source = PrioritySource::Run(run.id.clone());
+        if run.own_priority.is_some() || self.by_source.contains_key(&source) {
+            self.changed.push(source);
         }
     }
 
@@ -47,6 +59,7 @@ impl KnownPriorities {
             let now = match source {
                 PrioritySource::App(app) => state.apps.get(app).map(|entry| entry.app.priority),
                 PrioritySource::Job(job) => state.job(job).map(|entry| entry.job.priority),
+                PrioritySource::Run(run) => state.runs.get(run).and_then(|run| run.info.own_priority),
             };
             let before = self.by_source.remove(source);
             if let Some(before) = before {

@@ -115,7 +115,7 @@ impl QueuePass<'_> {
         let is_holder = self.queue.view.holds.contains_key(&turn.key)
             || self.queue.quota_holds.values().any(|other| other.line == turn.key);
         let takes_back = self.is_below_guarantee(&of_turn.group) && !self.is_below_guarantee(&of_hold.group);
-        of_turn.priority.is_of_new_run() && !is_holder && !takes_back
+        of_turn.priority.is_of_new_run() && !is_holder && !takes_back && !of_turn.overtakes(of_hold)
     }
 
     /// Holds room under the maximum of a group for the next place of a line, if it is the first there. Returns whether it would fit

@@ -181,7 +181,12 @@ impl QueueView {
         let firm: BTreeSet<&Owner> = holds.map(|hold| &hold.holder).collect();
         ordered.sort_by_key(|(owner, entry)| {
             let class = &entry.line.class;
-            (class.is_best_effort, Reverse(class.priority), !firm.contains(owner))
+            (
+                class.is_best_effort,
+                Reverse(class.priority),
+                Reverse(class.queue_priority),
+                !firm.contains(owner),
+            )
         });
         ordered
     }

@@ -96,6 +96,10 @@ impl PlacementQueue {
         let class = LineClass {
             is_best_effort,
             priority,
+            queue_priority: match &owner {
+                Owner::Run(run) => state.runs.get(&**run).map_or(0, |run| run.job.queue_priority),
+                Owner::App(_) => 0,
+            },
             group: state.share_group_of(&owner),
             submitter: state.submitter_of(&owner).cloned(),
         };
@@ -175,6 +179,7 @@ impl PlacementQueue {
         for source in &changed {
             match source {
                 PrioritySource::App(app) => owners.push(app.clone().into()),
+                PrioritySource::Run(run) => owners.push(run.clone().into()),
                 PrioritySource::Job(job) => {
                     owners.extend(state.runs_of(job).map(|run| Owner::from(run.info.id.clone())));
                 }

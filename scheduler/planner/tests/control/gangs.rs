@@ -307,6 +307,10 @@ fn a_job_whose_instances_fail_again_and_again_is_a_problem() {
     let roles = json!([{"name": "worker", "instances": 2}]);
     cluster.start_gang("a", &roles, json!({"cmd": "crash", "restart": restart}));
     cluster.run(MINUTE);
+    assert_eq!(listed(&cluster), [], "a job that only runs on request is left to its submitter");
+
+    let next = job("next", json!({"dependencies": [{"id": "a"}]}), json!({}));
+    cluster.apply(vec![Command::Job(JobCommand::Create { job: next })]);
     let listed = listed(&cluster);
     assert!(
         matches!(&listed[..], [(job, reason)] if job == "a" && reason.contains("after a failure")),

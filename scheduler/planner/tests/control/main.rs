@@ -2,8 +2,10 @@
 //! `State::apply`, and agents that answer as the test configures them.
 
 mod autoscaling;
+mod backup_tasks;
 mod causes;
 mod convergence;
+mod elastic;
 mod gangs;
 mod indexed;
 mod machines;
@@ -443,12 +445,20 @@ fn assert_all_taken(commands: &[Command], events: &[Event]) {
         .map(|command| match command {
             Command::Place(placements) => placements.len(),
             Command::Job(JobCommand::Place(placements)) => placements.len(),
-            Command::Job(JobCommand::PlaceGang(placement)) => placement.places.len(),
+            Command::Job(JobCommand::PlaceGang(placement) | JobCommand::GrowGang(placement)) => {
+                placement.places.len()
+            }
+            Command::Job(JobCommand::PlaceBackupTask { .. }) => 1,
             _ => 0,
         })
         .sum();
     let placed = events.iter().filter(|event| matches!(event, Event::TaskPlaced { .. })).count();
-    assert_eq!(placed, wanted, "placements refused: {commands:?}");
+    // An elastic run that starts also moves the places that it has.
+    if commands.iter().any(|command| matches!(command, Command::Job(JobCommand::SizeGang(_)))) {
+        assert!(!events.iter().any(|event| matches!(event, Event::PlacementDropped { .. })), "{commands:?}");
+    } else {
+        assert_eq!(placed, wanted, "placements refused: {commands:?}");
+    }
     assert!(events.len() >= commands.len(), "a proposal changed nothing: {commands:?}");
 }
 

@@ -343,3 +343,16 @@ fn a_gang_follows_the_one_before_although_a_run_from_before_the_roles_still_wait
     cluster.finish(&first);
     assert_eq!([&too_large, &second].map(|run| cluster.placed([run])), [0, 1]);
 }
+
+#[test]
+fn a_queue_priority_overtakes_a_hold_and_evicts_nothing() {
+    let mut cluster = TestCluster::new(1, 1);
+    let (running, waiting) = (cluster.submit_one("long", 0, 4), cluster.submit_one("next", 0, 4));
+    let short = cluster.submit("short", json!({"queuePriority": 1}), json!({"cpus": 4}), 1).remove(0);
+    cluster.run(MINUTE);
+    assert_eq!((cluster.placed([&running]), cluster.standing(short.clone()).position), (1, Some(1)));
+
+    cluster.finish(&running);
+    assert_eq!((cluster.placed([&short]), cluster.placed([&waiting])), (1, 0));
+    assert_eq!(cluster.state.queue_counters.evictions, [0; 3]);
+}

@@ -3,6 +3,8 @@
 //!
 //! Unlike Metronome's, runs are found after their end. With `extensions=true` jobs and runs have fields of ours.
 
+use std::sync::Arc;
+
 use api::{JobPlan, JobQueue, JobsInfo, QueuedRun, RunDetails, RunParameters, StandingInfo};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
@@ -19,7 +21,7 @@ use spec::{Violation, Violations};
 use state::feasibility::exceeds_agents;
 use state::{
     Command, EndedRuns, JobCommand, JobEntry, JobRefusal, Outcome, RunRequest, SkippedStarts, State,
-    StopReason,
+    StopReason, Submitter,
 };
 use system::clock::now;
 use views::json::job::{active_run, dependent_runs, ended_run, job_info, new_run, schedule_info, schedules};
@@ -351,6 +353,7 @@ fn removed_job(api: &ApiContext, request: &ApiRequest, id: &JobId) -> Option<Res
         failures: EndedRuns::default(),
         skipped: SkippedStarts::default(),
         saved_by: run.info.submitter.clone(),
+        changed_at: Default::default(),
     };
     let embed = JobEmbed::none(FieldSet::of(&request.query));
     Some(response::ok(&job_info(&state, &removed, embed, now())))
@@ -387,7 +390,14 @@ pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
     let (parameters, is_attached) =
         (read_parameters(body)?, request.query.flag("attach", false) && level.since_0_4());
     let only_failed = request.query.flag("failed", false);
-    let RunParameters { env, resume, after, after_any } = parameters;
+    let RunParameters { env, resume, definition, after, after_any } = parameters;
+    let definition = match definition {
+        // Masters of 0.6 always run the job as it is saved.
+        Some(document) if level.since_0_7() => {
+            Some(Job { id: job.clone(), ..job::create(&document)? }.with_stop_time().into())
+        }
+        _ => None,
+    };
     let (resumes, resumed_run) = match (serde_json::from_value(json!(resume)), resume) {
         (Err(_), Some(run)) => {
             let name = run.strip_prefix(&format!("{job}/")).unwrap_or(&run);
@@ -410,8 +420,12 @@ pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
         )
     })?;
     let awaits = state::AwaitedRuns { runs, needs_one: after_any && !after.is_empty() };
-    let command =
-        Command::Job(RunRequest { job, is_attached, env, only_failed, resumes, resumed_run, awaits }.into());
+    let runs_saved_job = definition.is_none() && resumes.is_none();
+    let warning = if runs_saved_job { replacement_warning(api, request, &job) } else { None };
+
+    let command = Command::Job(
+        RunRequest { job, is_attached, env, only_failed, resumes, resumed_run, awaits, definition }.into(),
+    );
     let run = match changes::propose(api, command).await? {
         Outcome::RunStarted { id } => id,
         Outcome::Refused(refusal) => return Err(refusal.into()),
@@ -419,7 +433,25 @@ pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
     };
     let state = api.cluster.state();
     let info = state.run_info(&run).ok_or_else(ApiError::internal)?;
-    Ok(response::json(StatusCode::CREATED, &new_run(info, FieldSet::of(&request.query))))
+    let created = response::json(StatusCode::CREATED, &new_run(info, FieldSet::of(&request.query)));
+    Ok(response::with_warnings(created, warning.as_slice()))
+}
+
+/// Returns a warning if the saved job is no longer the one that the client has last run, because a colleague has changed it.
+fn replacement_warning(api: &ApiContext, request: &ApiRequest, job: &JobId) -> Option<String> {
+    let state = api.cluster.unrestricted().state();
+    let caller = as_submitter(&state, &request.principal.as_ref().ok()?.name);
+    let colleague = state.job_replaced_by(job, &caller)?;
+    Some(format!(
+        "{} has changed the job {job} since your last run, and this run has that definition",
+        colleague.name
+    ))
+}
+
+/// Returns what the runs of an access token record of it.
+fn as_submitter(state: &State, token: &Arc<str>) -> Submitter {
+    let unix_user = state.access.tokens.get(token).and_then(|token| token.unix_user.clone());
+    Submitter { name: token.clone(), unix_user }
 }
 
 pub(super) fn run_id(job: &JobId, name: &str) -> ApiResult<RunId> {
@@ -431,27 +463,34 @@ pub(crate) fn run_details(state: &State, id: &RunId, fields: FieldSet) -> ApiRes
     if let Some(run) = state.runs.get(id) {
         return Ok(active_run(state, run, fields));
     }
-    match find(state, &id.job)?.ended_run(id) {
-        Some(run) => Ok(ended_run(run, fields)),
-        None => Err(ApiError::no_run(&id.job, id.name())),
+    // To Metronome's clients, a run is gone once its job has forgotten it.
+    let is_known = fields.is_extended() || state.run_info(id).is_some();
+    if is_known && let Some(run) = state.past_run(id) {
+        return Ok(ended_run(&run, fields));
     }
+    find(state, &id.job)?;
+    Err(ApiError::no_run(&id.job, id.name()))
 }
 
-/// Numbers are easily mistyped, so a run that has one is left to its submitter and to operators.
-fn check_submitter(api: &ApiContext, request: &ApiRequest, id: &RunId) -> ApiResult<()> {
+/// Leaves a run to its submitter and to operators if it has a number, which is easily mistyped, or a checkpoint.
+pub(super) fn check_submitter(api: &ApiContext, request: &ApiRequest, id: &RunId) -> ApiResult<()> {
     let state = api.cluster.unrestricted().state();
-    let numbered = state.runs.get(id).filter(|run| run.info.number.is_some());
-    let (Some(run), Ok(client)) = (numbered, &request.principal) else { return Ok(()) };
-    let owner = &run.info.submitter;
-    let user = state.access.tokens.get(&client.name).and_then(|token| token.unix_user.clone());
-    if client.role >= state::AccessRole::Operate
-        || client.name == owner.name
-        || user.is_some() && user == owner.unix_user
-    {
+    let (Some(info), Ok(client)) = (state.run_info(id), &request.principal) else { return Ok(()) };
+    let owner = &info.submitter;
+    let caller = as_submitter(&state, &client.name);
+    if client.role >= state::AccessRole::Operate || owner.is(&caller) {
+        return Ok(());
+    }
+
+    let active = state.runs.get(id);
+    let has_number = active.is_some() && info.number.is_some();
+    let has_checkpoint = active.is_some_and(|run| run.job.checkpoint.is_some())
+        || state.saved_of_run(id).iter().any(|(.., files)| files.is_checkpoint);
+    if !(has_number || has_checkpoint && state.is_colleagues(owner, &caller)) {
         return Ok(());
     }
     Err(ApiError::forbidden(format!(
-        "The run was submitted by {}. Only they or an operator may end it",
+        "The run was submitted by {}. Only they or an operator may end it or delete what it has saved",
         owner.name
     )))
 }
@@ -479,18 +518,8 @@ pub(crate) async fn interrupt(api: &ApiContext, request: &ApiRequest, job: &str,
 /// Returns the runs that wait for an agent, by job. With our own fields these are also runs that have started and wait for
 /// one that is lost or does not answer.
 pub(crate) fn queue(api: &ApiContext, request: &ApiRequest) -> Response {
-    let (state, waiting_runs) = (api.cluster.state(), api.cluster.waiting_runs());
-    let (agents, fields) = (api.cluster.observed_conditions(), FieldSet::of(&request.query));
-    let waits = RunWaits::of(&state, &waiting_runs, &agents);
-    let standings = fields.extension(|| api.cluster.standings(|owner| matches!(owner, Owner::Run(_))));
-    let standings = standings.unwrap_or_default();
     let mut jobs: Vec<JobQueue> = Vec::new();
-    for (id, run) in &state.runs {
-        let reason = fields.extension(|| waits.reason(run)).flatten();
-        if reason.is_none() && waits.has_started(run) {
-            continue;
-        }
-        let shown = queued_run(id, reason, standings.of_run(id));
+    for (id, shown) in queued_runs(api, FieldSet::of(&request.query)) {
         match jobs.last_mut().filter(|job| job.job_id == id.job.as_str()) {
             Some(job) => job.runs.push(shown),
             None => jobs.push(JobQueue { job_id: id.job.to_string(), runs: vec![shown] }),
@@ -499,12 +528,38 @@ pub(crate) fn queue(api: &ApiContext, request: &ApiRequest) -> Response {
     response::ok(&jobs)
 }
 
+/// Returns the runs that wait, in the order of their ids.
+pub(super) fn queued_runs(api: &ApiContext, fields: FieldSet) -> Vec<(RunId, QueuedRun)> {
+    let (state, waiting_runs) = (api.cluster.state(), api.cluster.waiting_runs());
+    let agents = api.cluster.observed_conditions();
+    let waits = RunWaits::of(&state, &waiting_runs, &agents);
+    let standings = fields.extension(|| api.cluster.standings(|owner| matches!(owner, Owner::Run(_))));
+    let standings = standings.unwrap_or_default();
+
+    let mut queued = Vec::new();
+    for (id, run) in &state.runs {
+        let reason = fields.extension(|| waits.reason_or_wish(run)).flatten();
+        if reason.is_none() && waits.has_started(run) {
+            continue;
+        }
+        let number = fields.extension(|| run.info.number).flatten();
+        let description = number.and_then(|_| run.job.description.clone());
+        queued.push((
+            id.clone(),
+            QueuedRun { number, description, ..queued_run(id, reason, standings.of_run(id)) },
+        ));
+    }
+    queued
+}
+
 pub(super) fn queued_run(id: &RunId, reason: Option<RunWait>, standing: Option<&StandingInfo>) -> QueuedRun {
     QueuedRun {
         run_id: id.name().to_owned(),
         lacks_resources: reason.as_ref().map(RunWait::lacks_cpus_or_memory),
+        cause: reason.as_ref().map(|reason| reason.cause().into()),
         reason: reason.map(|reason| reason.to_string()),
         standing: standing.cloned(),
+        ..QueuedRun::default()
     }
 }
 

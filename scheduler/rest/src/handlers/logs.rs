@@ -148,7 +148,11 @@ pub(crate) fn agent_of(state: &State, task: &TaskId, requested: Option<&str>) ->
         Some((failure.agent.clone(), Some(failure.host.clone())))
     };
     let attempted = || {
-        let run = state.run_info(task.run()?)?;
+        let id = task.run()?;
+        let run = match state.runs.get(id) {
+            Some(run) => run.info.clone(),
+            None => state.past_run(id)?.info.clone(),
+        };
         let attempt = run.attempts.iter().find(|attempt| run.task_of(attempt) == *task)?;
         Some((attempt.agent.clone(), Some(attempt.host.clone())))
     };

@@ -17,6 +17,7 @@ use views::json::results::{results_budget, run_results};
 use crate::context::ApiContext;
 use crate::handlers::changes;
 use crate::handlers::jobs::{job_id, run_id};
+use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
 
@@ -31,8 +32,9 @@ pub(crate) fn list(api: &ApiContext, job: &str, run: &str) -> ApiResult {
 }
 
 /// `DELETE /v1/jobs/{jobId}/runs/{runId}/results`.
-pub(crate) async fn delete(api: &ApiContext, job: &str, run: &str) -> ApiResult {
+pub(crate) async fn delete(api: &ApiContext, request: &ApiRequest, job: &str, run: &str) -> ApiResult {
     let run = run_id(&job_id(job)?, run)?;
+    super::jobs::check_submitter(api, request, &run)?;
     let group = GroupId::parse(&run.job.path()).map_err(|error| ApiError::bad_request(error.to_string()))?;
     changes::execute(api, Command::Store(StoreCommand::DeleteSaved { group, run })).await?;
     Ok(response::plain(StatusCode::NO_CONTENT, ""))

@@ -77,6 +77,8 @@ const HELP: &[(&str, &str)] = &[
         "gantry_backup_age_seconds",
         "Age of the oldest among the last backups of volumes, dumps and the cluster; 0 without any.",
     ),
+    ("gantry_backup_task_wins_total", "Backup tasks that have succeeded first."),
+    ("gantry_backup_tasks_total", "Second tasks that slow indexes of arrays have got."),
     ("gantry_backups_failed", "Scheduled backups, checks and prunes whose last attempt has failed."),
     ("gantry_backups_missing", "Volumes without a backup."),
     (
@@ -87,6 +89,10 @@ const HELP: &[(&str, &str)] = &[
     (
         "gantry_cpus",
         "CPU cores of all agents: their capacity, what tasks have reserved, what the machines use.",
+    ),
+    (
+        "gantry_elastic_instances",
+        "Instances of roles with a range: those that are placed, and their maximum.",
     ),
     ("gantry_evictions_total", "Tasks that were evicted, by cause."),
     ("gantry_expiring_groups", "Groups that are removed when their time is over, such as previews."),
@@ -202,6 +208,8 @@ const HELP: &[(&str, &str)] = &[
         "gantry_route_certificate_failing",
         "Whether the last attempt to get or renew the certificate of a route's host has failed.",
     ),
+    ("gantry_run_records", "Ended runs of which the history has a short record."),
+    ("gantry_run_resizes_total", "Times that an elastic run has grown or shrunk."),
     ("gantry_run_wait_seconds", "Time from the creation of runs to their first placement."),
     (
         "gantry_scheduled_jobs_failing",

@@ -35,6 +35,8 @@ pub(crate) fn policy_info(policy: &Policy, limits: &GroupLimits) -> PolicyInfo {
         partitions: policy.partitions.clone(),
         qos: policy.qos.clone(),
         max_results: policy.max_results,
+        default_run_seconds: policy.default_run_seconds,
+        max_run_seconds: policy.max_run_seconds,
         max_tasks: tasks,
         max_cpus: cpus,
         max_mem: mem,
@@ -83,6 +85,11 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
             "reachableFrom: '{entry}' is not a top-level group such as /shop, / for the apps in no group, or {ALL}"
         )));
     }
+    if [policy.default_run_seconds, policy.max_run_seconds].contains(&Some(0)) {
+        return Err(ApiError::unprocessable(
+            "defaultRunSeconds and maxRunSeconds must be at least 1".to_owned(),
+        ));
+    }
     Ok(GroupPolicy {
         policy: Policy {
             allow_root: policy.allow_root,
@@ -102,9 +109,13 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
                 "gpu=node[1-4], gpu=ATTRIBUTE:VALUE or all=*",
                 api::host_lists::is_selector,
             )?,
-            qos: by_name(policy.qos, "qos", "high=10", |value| value.parse::<i32>().is_ok())?,
+            qos: by_name(policy.qos, "qos", "short=queue:1 or urgent=10", |value| {
+                value.strip_prefix("queue:").unwrap_or(value).parse::<i32>().is_ok()
+            })?,
             max_priority: policy.max_priority,
             max_results: policy.max_results,
+            default_run_seconds: policy.default_run_seconds,
+            max_run_seconds: policy.max_run_seconds,
         },
         limits: GroupLimits {
             tasks: policy.max_tasks,

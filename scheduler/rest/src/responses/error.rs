@@ -566,6 +566,7 @@ impl From<JobRefusal> for ApiError {
             JobRefusal::NoJob(id) => not_found(id.as_str()),
             JobRefusal::NoSchedule(id) => not_found(id),
             JobRefusal::NoRun(id) => Self::no_run(&id.job, id.name()),
+            JobRefusal::ColleaguesRun { .. } => Self::forbidden(message),
             JobRefusal::UnknownDependencies(_)
             | JobRefusal::Cycle
             | JobRefusal::TooManyDependencies(_)
@@ -581,6 +582,7 @@ impl From<JobRefusal> for ApiError {
             | JobRefusal::NoFailedIndexes
             | JobRefusal::NotResumable(_)
             | JobRefusal::OtherIndexes
+            | JobRefusal::Replaced { .. }
             | JobRefusal::Dependents { .. }
             | JobRefusal::DependentsElsewhere { .. }
             | JobRefusal::TooManyRuns(_) => Self::conflict(message),

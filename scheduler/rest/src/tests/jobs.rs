@@ -417,13 +417,14 @@ async fn a_run_of_a_removed_job_is_shown_until_it_has_ended() {
 }
 
 #[tokio::test]
-async fn the_status_of_the_cluster_names_a_job_until_a_run_succeeds() {
+async fn the_status_of_the_cluster_names_a_scheduled_job_until_a_run_succeeds() {
     let mut retried = job("retried");
     retried["run"]["restart"] = json!({"policy": "ON_FAILURE"});
-    for (job, reason, listed_while_running) in [
+    for (mut job, reason, listed_while_running) in [
         (job("a"), "its last run has failed: it is Failed", 1),
         (retried, "a run is started again after a failure: it is Failed", 0),
     ] {
+        job["schedules"] = json!([{"id": "yearly", "cron": "0 0 1 6 *"}]);
         let mut master = TestMaster::with_jobs(std::slice::from_ref(&job)).await;
         let (id, runs) = (&job["id"], format!("/v1/jobs/{}/runs", job["id"].as_str().unwrap()));
         master.post(&runs, json!({})).await.expect(201);

@@ -257,6 +257,7 @@ impl<'a> TimeVisitor<'a> {
             self.times([
                 &mut job.planned_until,
                 &mut job.last_start,
+                &mut job.changed_at,
                 &mut job.skipped.since,
                 &mut job.skipped.last,
             ]);
@@ -267,6 +268,14 @@ impl<'a> TimeVisitor<'a> {
                 self.run(&mut run.info);
             }
         });
+        for (serial, before) in state.history.clone().into_records() {
+            let mut record = before.clone();
+            self.times([&mut record.run.ended_at]);
+            self.run(&mut record.run.info);
+            if record != before {
+                state.history.put(serial, &record);
+            }
+        }
         change_all(&mut state.runs, |run| {
             self.run(&mut run.info);
             self.times(run.images.values_mut().map(|pin| &mut pin.resolved_at).chain(&mut run.retry_at));
@@ -284,6 +293,7 @@ impl<'a> TimeVisitor<'a> {
             self.times(attempt.started_at.iter_mut().chain([&mut attempt.staged_at, &mut attempt.ended_at]));
         }
         self.evictions(&mut run.evictions);
+        self.times(run.sizes.iter_mut().map(|change| &mut change.at));
         if let Some(array) = run.array.as_mut().map(Arc::make_mut) {
             let mut delayed: Vec<_> = array.delayed.clone().into_iter().collect();
             self.times(delayed.iter_mut().map(|((until, _), _)| until));

@@ -197,7 +197,13 @@ impl State {
         let mut add = |path: &str, tree: TreeId| {
             in_use.extend(self.store.tree_for(path, tree).map(|(key, _)| key.clone()))
         };
-        for job in self.jobs.values().map(|entry| &entry.job).chain(self.runs.values().map(|run| &run.job)) {
+        let ended =
+            self.jobs.values().flat_map(|entry| entry.successes.latest.iter().chain(&entry.failures.latest));
+        let resumable =
+            ended.filter_map(|run| run.job.as_ref().filter(|_| self.has_saved_files(&run.info.id)));
+        let current =
+            self.jobs.values().map(|entry| &entry.job).chain(self.runs.values().map(|run| &run.job));
+        for job in current.chain(resumable) {
             job.trees().for_each(|tree| add(&job.id.path(), tree));
         }
         let releases = || self.group_releases.values().flat_map(|releases| releases.iter());

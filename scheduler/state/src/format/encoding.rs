@@ -130,18 +130,10 @@ fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> 
         }
         Command::Report { agent, complete, reports } if tagged => {
             put(&(REPORT, agent, complete), out)?;
-            let is_readable =
-                |it: &TaskReport| it.image.is_none() && it.fault.is_none() && it.containers.is_empty();
-            if level.since_0_4() || reports.iter().all(is_readable) {
+            if level.since_0_7() {
                 return put_records(reports, out);
             }
-            let readable = reports.iter().map(|report| TaskReport {
-                image: None,
-                fault: None,
-                containers: Box::default(),
-                ..report.clone()
-            });
-            put_records(&readable.collect::<Vec<_>>(), out)
+            put_records(&Vec::from_iter(reports.iter().map(|report| readable_at(level, report))), out)
         }
         Command::FromClient(request) => {
             put(&(FROM_CLIENT, &request.by), out)?;
@@ -149,6 +141,15 @@ fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> 
         }
         _ => put(command, out),
     }
+}
+
+/// Returns a report without the fields that masters before 0.7 would refuse at this level.
+fn readable_at(level: FeatureLevel, report: &TaskReport) -> TaskReport {
+    let report = TaskReport { used: None, ..report.clone() };
+    if level.since_0_4() {
+        return report;
+    }
+    TaskReport { image: None, fault: None, containers: Box::default(), ..report }
 }
 
 /// Reads the next command of an entry of that format.

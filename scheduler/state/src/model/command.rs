@@ -310,6 +310,10 @@ pub enum KillReason {
     Crashed,
     /// A user has cancelled its work, so there is nothing to save.
     Cancelled,
+    /// Its elastic run starts again with another number of instances.
+    Resized,
+    /// Another task of its index has succeeded.
+    Overtaken,
 }
 
 impl KillReason {
@@ -329,6 +333,8 @@ impl KillReason {
             Self::Evicted => "since its run lacks a place for another instance",
             Self::RunEnded => "since its run has ended",
             Self::Preempted => "since it was evicted",
+            Self::Resized => "since its run changes its size",
+            Self::Overtaken => "since another task of its index has succeeded",
             Self::VolumesHeld => "for a backup, a restore or a move of its volumes",
             Self::Unconfirmed => "since its agent has not confirmed it",
         }
@@ -336,7 +342,7 @@ impl KillReason {
 
     /// Whether the end is planned, so that the task gets the notice that its job asks for.
     pub(crate) fn is_announced(self) -> bool {
-        matches!(self, Self::Requested | Self::Drained | Self::Evicted | Self::Preempted)
+        matches!(self, Self::Requested | Self::Drained | Self::Evicted | Self::Preempted | Self::Resized)
     }
 }
 

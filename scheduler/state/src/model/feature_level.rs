@@ -179,6 +179,26 @@ impl Command {
             | Command::ForgetAgent { .. }
             | Command::Report { .. } => FeatureLevel::ONE_MASTER,
             Command::RegisterAgent { info, .. } if info.outside.is_name_unknown => FeatureLevel::LEVEL_19,
+            Command::Job(JobCommand::Create { job } | JobCommand::Update { job, .. })
+            | Command::ChangeJob { change: JobCommand::Update { job, .. }, .. }
+                if job.has_fields_after_0_6() =>
+            {
+                FeatureLevel::LEVEL_19
+            }
+            Command::Group(GroupCommand::Deploy(change))
+                if change.parts.jobs.iter().any(|job| job.has_fields_after_0_6()) =>
+            {
+                FeatureLevel::LEVEL_19
+            }
+            Command::Job(JobCommand::StartWith(run)) if run.definition.is_some() => FeatureLevel::LEVEL_19,
+            Command::Job(
+                JobCommand::SizeGang(_) | JobCommand::GrowGang(_) | JobCommand::PlaceBackupTask { .. },
+            ) => FeatureLevel::LEVEL_19,
+            Command::Access(AccessCommand::SetPolicy { policy: Some(set), .. })
+                if set.policy.run_seconds(None).is_some() =>
+            {
+                FeatureLevel::LEVEL_19
+            }
             Command::Backup(BackupCommand::NoteMisdated { .. } | BackupCommand::Inherit { .. })
             | Command::Machine(MachineCommand::MarkOff(_) | MachineCommand::Forget { .. }) => {
                 FeatureLevel::LEVEL_19

@@ -58,7 +58,9 @@ pub use jobs::accounting::{Account, DailyTime, ReservedTime};
 pub use jobs::array::{ArrayProgress, IndexAttempts, PositionSet};
 pub use jobs::awaited_runs::*;
 pub use jobs::checkpoints::CheckpointChoice;
+pub use jobs::elastic::{ElasticRole, SizeChange};
 pub use jobs::gang::*;
+pub use jobs::history::{RunHistory, RunRecord, StoredRecord};
 pub use jobs::job::*;
 pub use jobs::job_command::*;
 pub use jobs::saved_files::*;
@@ -149,6 +151,8 @@ pub struct State {
     pub jobs: OrdMap<JobId, Arc<JobEntry>>,
     /// The runs that have not ended, also those of removed jobs.
     pub runs: OrdMap<RunId, Arc<Run>>,
+    /// Short records of the runs that have ended.
+    pub history: RunHistory,
     /// The claims of persistent volumes.
     pub volumes: OrdMap<VolumeKey, Arc<VolumeClaim>>,
     /// The volumes that each agent has to delete. Since 0.5 only a person's command adds to them.

@@ -94,6 +94,7 @@ fn every_report(task: &TaskId, at: Timestamp) -> Vec<TaskReport> {
         unhealthy_kill: true,
         exit: None,
         memory_kills: 0,
+        used: None,
         image: None,
         fault: None,
         containers: Box::default(),
@@ -185,10 +186,11 @@ pub(super) fn check_format_15(name: &str, commands: Vec<Command>, state: &State)
 
 /// Checks that the fixture with this name is read as this state, and that it is written in the same way.
 fn check_snapshot_15(name: &str, state: &State) {
-    // The state was made at the newest level, and level 15 counts no waits.
+    // The state was made at the newest level, and level 15 has no counts of waits and no history.
     let state = &State {
         queue_counters: crate::QueueCounters::default(),
         usage: Default::default(),
+        history: Default::default(),
         ..state.clone()
     };
     let snapshot = || state.snapshot_in(FeatureLevel::LEVEL_15).next().expect("it is not empty");

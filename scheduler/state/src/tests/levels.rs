@@ -81,6 +81,8 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
     }
     if level.since_0_7() {
         super::bad_day::use_bad_day(&mut test);
+        super::run_history::run_once(&mut test, "recorded");
+        super::spare_capacity::use_spare_capacity(&mut test);
     }
     test
 }

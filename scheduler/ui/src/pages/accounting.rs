@@ -1,4 +1,4 @@
-//! The page of who uses the cluster: CPU and GPU hours, and the active runs.
+//! The page of who uses the cluster: CPU and GPU hours, the active runs, and those that have ended.
 
 use api::{GroupHours, RunSummary};
 use maud::{Markup, html};
@@ -29,6 +29,10 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
                 (table(&columns, runs.iter().take(ROWS_MAX).map(|run| run_row(context, run))))
             }
             @if runs.len() > ROWS_MAX { p { code { "clusterctl runs" } " lists all " (runs.len()) "." } }
+        }
+        section data-key="history" aria-labelledby="history" {
+            h2 #history { "Finished runs" }
+            (super::run_history::list(context))
         }
     };
     Page::new("Usage", "job:", content)

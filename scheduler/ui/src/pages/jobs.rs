@@ -15,7 +15,9 @@ use state::{Attempt, Condition, EndedRun, JobEntry, Run, RunInfo, RunOutcome, St
 use super::app::{pretty, task_badge};
 use super::array_grid::array_grid;
 use super::log_view::last_lines;
+use super::run_history::{outcome, used_note};
 use super::shares::{eviction_list, priority_badge, standing_note};
+use super::size_plot::size_plot;
 use crate::context::PageContext;
 use crate::parts::action::{Action, menu};
 use crate::parts::elements::TableColumn::{Number, Text};
@@ -48,7 +50,7 @@ pub(super) fn list_page_of_jobs(context: &PageContext<'_>) -> Page {
         .filter(|app| app.schedule.is_some() && app.id.as_str().contains(&text));
     let scheduled = Vec::from_iter(scheduled);
     let content = html! {
-        (Masthead::named("Jobs").with_tools(html! { a.button.primary href="/ui/new-job" { "New job" } }))
+        (Masthead::named("Jobs").with_tools(html! { a.button href="/ui/accounting#history" { "Finished runs" } a.button.primary href="/ui/new-job" { "New job" } }))
         form.filter data-key="filter" action="/ui/jobs" data-live {
             label { "Filter " input type="search" name="q" value=(text); }
             button type="submit" { "Show" }
@@ -125,14 +127,6 @@ fn submitter(info: &RunInfo) -> Markup {
     html! { @if !info.submitter.name.is_empty() { " (" (info.submitter.name) ")" } }
 }
 
-fn outcome(run: &EndedRun) -> Markup {
-    match run.outcome {
-        RunOutcome::Succeeded => badge("green", "succeeded"),
-        RunOutcome::Failed => badge("red", "failed"),
-        RunOutcome::Stopped(_) => badge("grey", "stopped"),
-    }
-}
-
 /// Returns the page of a job.
 pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
     let id = JobId::parse(id).ok();
@@ -183,6 +177,8 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
                         @if !is_explained_by_attempt(run) && !run.reason().is_empty() {
                             ": " (sentence(&run.reason()))
                         }
+                        (used_note(run.info.used))
+                        (size_plot(&run.info, run.ended_at))
                         (array_grid(&run.info, number == 0))
                         (attempts(context, &run.info, number == 0 && run.outcome == RunOutcome::Failed))
                     }
@@ -278,7 +274,12 @@ fn active_run(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run, is_ope
             @if tasks.len() > TASKS_SHOWN { p { code { "clusterctl runs " (id) } " lists all tasks." } }
         }
         @if let Some(trigger) = &run.info.triggered_by { p { "Triggered by " (trigger) } }
-        @if let Some(reason) = waits.reason(run) { p { "Pending: " (sentence(&reason)) } }
+        (size_plot(&run.info, context.now))
+        @if let Some(reason) = waits.reason(run) {
+            p { "Pending: " (sentence(&reason)) }
+        } @else if let Some(wish) = waits.reason_or_wish(run) {
+            p { (sentence(&wish)) }
+        }
         (standing_note(context.measured.standings.of_run(id), context.now))
         (attempts(context, &run.info, is_open))
         (stop.render(context.principal))

@@ -48,7 +48,8 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     });
     let apps = apps.filter(|entry| matches!(entry, QueueEntry::App(_, count) if *count > 0));
     let waits = RunWaits::of(state, &context.measured.waiting_runs, &context.measured.conditions);
-    let runs = state.runs.values().filter(|run| !waits.has_started(run) || waits.reason(run).is_some());
+    let runs =
+        state.runs.values().filter(|run| !waits.has_started(run) || waits.reason_or_wish(run).is_some());
     let mut waiting: Vec<_> = apps.chain(runs.map(QueueEntry::Run)).collect();
     waiting.sort_by_cached_key(|entry| {
         let standing = entry.standing(&context.measured.standings);
@@ -109,7 +110,7 @@ pub(super) fn retry(context: &PageContext<'_>, entry: &AppEntry) -> Option<Actio
 
 fn run_row(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run) -> TableRow {
     let id = &run.info.id;
-    let reason = waits.reason(run);
+    let reason = waits.reason_or_wish(run);
     let waiting = match context.state.missing_instances(run) {
         0 => run.info.array.as_ref().map_or(run.job.instances(), |array| array.pending()).max(1),
         missing => missing,

@@ -21,6 +21,7 @@ fn failed_run(job: &Job, name: &str, ended_at: Timestamp) -> Arc<EndedRun> {
         message: "Command exited with status 4".to_owned(),
         rank: 0,
         passed: 0,
+        used: None,
         instance: String::new(),
         container: None,
     };
@@ -47,8 +48,13 @@ fn failed_run(job: &Job, name: &str, ended_at: Timestamp) -> Arc<EndedRun> {
         evictions: Default::default(),
         array: None,
         submitter: Default::default(),
+        used: None,
+        own_priority: None,
+        sizes: Default::default(),
+        most_ranks: 0,
+        resumed: None,
     };
-    Arc::new(EndedRun { info, ended_at, outcome: RunOutcome::Failed })
+    Arc::new(EndedRun { info, ended_at, outcome: RunOutcome::Failed, job: None })
 }
 
 #[test]

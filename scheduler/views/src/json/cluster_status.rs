@@ -23,7 +23,9 @@ const LEASES_MAX: usize = 20;
 fn wanted_tasks(run: &Run) -> usize {
     let succeeded = |gang: &Gang| gang.succeeded.iter().sum::<u32>() as usize;
     let without_roles = run.info.array.as_ref().map_or(1, |array| array.running.len().max(1));
-    run.gang.as_ref().map_or(without_roles, |gang| gang.instances.len().saturating_sub(succeeded(gang)))
+    run.gang
+        .as_ref()
+        .map_or(without_roles, |gang| (run.job.instances() as usize).saturating_sub(succeeded(gang)))
 }
 
 /// Who can reach a master, and what it asks of them.

@@ -11,7 +11,7 @@ use diagnosis::pipeline::{PipelinePart, dependents_of};
 use diagnosis::problems::skip_reason;
 use serde_json::{from_value, json};
 use spec::job::{Job, Schedule, index_name};
-use spec::wire::TaskState;
+use spec::wire::{TaskState, TotalUse};
 use state::{
     ArrayProgress, Attempt, Condition, EndedRun, EndedRuns, Eviction, JobEntry, Run, RunInfo, RunOutcome,
     State, Task,
@@ -33,12 +33,16 @@ pub fn job_info(state: &State, entry: &JobEntry, embed: JobEmbed, now: Timestamp
         hide_values(&mut definition);
     }
     let runs = || state.runs_of(&job.id).map(|run| active_run(state, run, fields)).collect::<Vec<_>>();
+    let lists_older = embed.history && embed.is_single && fields.is_extended();
+    let older = if lists_older { older_runs_with_results(state, entry) } else { Vec::new() };
+    let (older_successes, older_failures): (Vec<_>, Vec<_>) =
+        older.into_iter().partition(|run| run.outcome == RunOutcome::Succeeded);
     JobInfo {
         schedules: schedules(job, now),
         active_runs: embed.active_runs.then(runs).filter(|runs| !runs.is_empty() || embed.is_single),
         history: embed.history.then(|| JobHistory {
-            successful_finished_runs: Some(finished_runs(&entry.successes, fields)),
-            failed_finished_runs: Some(finished_runs(&entry.failures, fields)),
+            successful_finished_runs: Some(finished_runs(&entry.successes, &older_successes, fields)),
+            failed_finished_runs: Some(finished_runs(&entry.failures, &older_failures, fields)),
             ..history_summary(state, entry, fields)
         }),
         history_summary: embed.history_summary.then(|| history_summary(state, entry, fields)),
@@ -72,7 +76,32 @@ fn history_summary(state: &State, entry: &JobEntry, fields: FieldSet) -> JobHist
     }
 }
 
-fn finished_runs(runs: &EndedRuns, fields: FieldSet) -> Vec<FinishedRun> {
+/// Returns the runs that a job no longer keeps although the store has their results, the latest first.
+fn older_runs_with_results(state: &State, entry: &JobEntry) -> Vec<EndedRun> {
+    let kept = state
+        .saved_of_job(&entry.job.id)
+        .filter(|(_, record, _)| state.expiry_of_saved(record).is_some_and(|at| at > state.now));
+    let mut wanted = std::collections::BTreeSet::new();
+    wanted.extend(kept.map(|(.., files)| &files.run).filter(|run| entry.ended_run(run).is_none()));
+    let records = state.history.since(Timestamp::default()).filter(|record| wanted.contains(&record.id));
+    records.take(wanted.len()).map(|record| record.read().run).collect()
+}
+
+fn used_info(used: Option<TotalUse>, fields: FieldSet) -> Option<api::UsedInfo> {
+    let used = fields.extension(|| used)??;
+    Some(api::UsedInfo { peak_mem_bytes: used.peak_bytes, cpu_seconds: used.cpu_millis as f64 / 1000.0 })
+}
+
+fn sizes(info: &RunInfo, fields: FieldSet) -> Vec<api::RunSize> {
+    let sizes = info.sizes.iter().map(|change| api::RunSize { at: change.at, instances: change.instances });
+    fields.extension(|| sizes.collect()).unwrap_or_default()
+}
+
+fn removed_instances(info: &RunInfo) -> Vec<String> {
+    info.removed_ranks().map(|rank| info.task_id(rank, 1).instance.to_string()).collect()
+}
+
+fn finished_runs(runs: &EndedRuns, older: &[EndedRun], fields: FieldSet) -> Vec<FinishedRun> {
     let finished = |run: &EndedRun| FinishedRun {
         id: run.info.id.name().to_owned(),
         created_at: JobTime(run.info.created_at),
@@ -80,8 +109,12 @@ fn finished_runs(runs: &EndedRuns, fields: FieldSet) -> Vec<FinishedRun> {
         tasks: texts(run.info.attempts.iter().map(|attempt| run.info.task_of(attempt))),
         status: fields.extension(|| status_of(run.outcome, fields)),
         reason: fields.extension(|| run.reason().into_owned()),
+        submitter: fields.extension(|| run.info.submitter.name.to_string()).filter(|name| !name.is_empty()),
+        unix_user: fields.extension(|| run.info.submitter.unix_user.as_deref().map(str::to_owned)).flatten(),
+        used: used_info(run.info.used, fields),
+        sizes: sizes(&run.info, fields),
     };
-    runs.latest.iter().map(|run| finished(run)).collect()
+    runs.latest.iter().map(AsRef::as_ref).chain(older).map(finished).collect()
 }
 
 /// Describes a run that was just created, with the state that Metronome then shows.
@@ -96,6 +129,9 @@ pub fn new_run(info: &RunInfo, fields: FieldSet) -> RunDetails {
         status: "INITIAL".into(),
         number: info.number.filter(|_| fields.is_extended()),
         index_ranges: fields.extension(|| index_ranges(info)).unwrap_or_default(),
+        sizes: sizes(info, fields),
+        removed_instances: fields.extension(|| removed_instances(info)).unwrap_or_default(),
+        resumed: fields.extension(|| info.resumed.as_ref().map(RunId::to_string)).flatten(),
         created_at: JobTime(info.created_at),
         tasks: evicted.map(|it| evicted_task(it)).chain(attempts).collect(),
         attempts: fields.extension(|| info.attempts_count),
@@ -106,6 +142,7 @@ pub fn new_run(info: &RunInfo, fields: FieldSet) -> RunDetails {
         awaits: fields
             .extension(|| info.awaits.runs.iter().map(|(run, _)| run.to_string()).collect())
             .unwrap_or_default(),
+        used: used_info(info.used, fields),
         triggered_by: fields.extension(|| info.triggered_by.as_ref().map(RunId::to_string)).flatten(),
         ..RunDetails::default()
     }
@@ -140,6 +177,8 @@ fn array_info(array: &ArrayProgress) -> ArrayInfo {
         failed: array.failed.count(),
         skipped: array.skipped,
         failed_indexes: failed.map(|position| array.indexes.at(position)).collect(),
+        backup_tasks: (array.backup_tasks > 0).then_some(array.backup_tasks),
+        backup_wins: (array.backup_tasks > 0).then_some(array.backup_wins),
     }
 }
 
@@ -150,7 +189,9 @@ pub fn active_run(state: &State, run: &Run, fields: FieldSet) -> RunDetails {
     shown
         .tasks
         .retain(|ended| ended.eviction.is_none() || tasks().all(|task| task.id.to_string() != ended.id));
-    shown.tasks.extend(tasks().map(|task| current_task(state, &run.info, task, fields)));
+    // Clients take the last task of an index for the one that counts.
+    let counting = tasks().filter(|task| !run.is_overtaken(&task.id));
+    shown.tasks.extend(counting.map(|task| current_task(state, &run.info, task, fields)));
     shown.status = if tasks().any(|task| !task.waits_to_start) { "ACTIVE" } else { "STARTING" }.into();
     shown.priority = fields.extension(|| state.priority_of_run(run));
     shown.best_effort = fields.is_extended() && run.job.run.best_effort;
@@ -161,6 +202,8 @@ pub fn active_run(state: &State, run: &Run, fields: FieldSet) -> RunDetails {
         total: run.job.instances(),
         running: tasks().filter(|task| task.condition == Condition::Running).count(),
         succeeded: gang.succeeded.iter().sum(),
+        min: run.elastic_role().map(|role| role.first_rank + role.range.start()),
+        max: run.elastic_role().map(|role| role.first_rank + role.range.end()),
     });
     match state.result_of(run) {
         Some(result) => with_result(shown, &result, fields),
@@ -261,6 +304,7 @@ fn ended_task(info: &RunInfo, attempt: &Attempt, fields: FieldSet) -> RunTaskInf
         containers: Vec::new(),
         failed_container: fields.extension(|| attempt.container.clone()).flatten(),
         eviction,
+        used: used_info(attempt.used, fields),
     }
 }
 

@@ -1,11 +1,15 @@
 //! The runs of all jobs, with who has submitted them and what they hold.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use api::{RunDetails, RunSummary};
+use base::ids::{JobId, RunId};
+use base::time::Timestamp;
 use spec::Resources;
-use spec::job::Job;
-use state::{EndedRun, Run, RunInfo, State};
+use spec::job::{Job, RECORDED_LABEL};
+use state::{EndedRun, Run, RunInfo, RunRecord, State, StoredRecord};
 
 use super::job::{active_run, ended_run};
 use crate::request::embed::FieldSet;
@@ -18,16 +22,69 @@ pub enum ListedRun {
     Ended(Arc<EndedRun>, Arc<Job>),
 }
 
-/// Returns the active runs and, `with_ended`, the ended ones that are kept. The oldest is first.
+/// Returns the active runs and, `with_ended`, the ended ones that their jobs keep. The oldest is first.
 pub fn all_runs(state: &State, with_ended: bool) -> Vec<ListedRun> {
     let mut runs: Vec<_> = state.runs.values().cloned().map(ListedRun::Active).collect();
     for entry in state.jobs.values().take_while(|_| with_ended) {
-        runs.extend(
-            entry.ended_runs().into_iter().map(|run| ListedRun::Ended(run.clone(), entry.job.clone())),
-        );
+        for run in entry.ended_runs() {
+            runs.push(ListedRun::Ended(run.clone(), run.job.as_ref().unwrap_or(&entry.job).clone()));
+        }
     }
     runs.sort_by_key(|run| run.info().created_at);
     runs
+}
+
+/// Which runs a client asks for.
+#[derive(Debug, Default)]
+pub struct RunSearch {
+    /// Whether the ended runs that jobs keep are listed.
+    pub with_ended: bool,
+    /// Lists all runs that have ended since this time instead, also those that only the history has.
+    pub since: Option<Timestamp>,
+    /// Only runs with one of these numbers, or with an index or a part that has one.
+    pub numbers: Option<BTreeSet<u64>>,
+    /// Only runs of this job.
+    pub job: Option<JobId>,
+    /// Only runs of jobs with this description.
+    pub description: Option<String>,
+    /// Only runs of the token with this name.
+    pub submitter: Option<String>,
+}
+
+impl RunSearch {
+    /// Returns the runs that only the history has, the oldest first, and then the others.
+    pub fn find(&self, state: &State) -> (Vec<Arc<StoredRecord>>, Vec<ListedRun>) {
+        let is_submitters =
+            |info: &RunInfo| self.submitter.as_deref().is_none_or(|name| *info.submitter.name == *name);
+        let mut runs = all_runs(state, self.with_ended || self.since.is_some());
+        runs.retain(|run| {
+            let (info, job) = (run.info(), run.job());
+            let is_too_old = matches!(run, ListedRun::Ended(ended, _) if Some(ended.ended_at) < self.since);
+            let description = job.description.as_deref().unwrap_or_default();
+            !is_too_old
+                && self.admits(&info.id, info.numbers(), job.part_of(), description)
+                && is_submitters(info)
+        });
+
+        let recorded = self.since.into_iter().flat_map(|since| state.history.since(since));
+        let recorded = recorded.filter(|record| {
+            self.admits(&record.id, record.numbers.clone(), record.part_of, &record.description)
+                && state.run_info(&record.id).is_none()
+                && (self.submitter.is_none() || is_submitters(&record.read().run.info))
+        });
+        let mut recorded = Vec::from_iter(recorded.cloned());
+        recorded.reverse();
+        (recorded, runs)
+    }
+
+    fn admits(&self, id: &RunId, numbers: Range<u64>, part_of: Option<u64>, description: &str) -> bool {
+        let has_number = |wanted: &BTreeSet<u64>| {
+            wanted.range(numbers).next().is_some() || part_of.is_some_and(|whole| wanted.contains(&whole))
+        };
+        self.numbers.as_ref().is_none_or(has_number)
+            && self.job.as_ref().is_none_or(|job| *job == id.job)
+            && self.description.as_deref().is_none_or(|wanted| wanted == description)
+    }
 }
 
 impl ListedRun {
@@ -39,30 +96,64 @@ impl ListedRun {
         }
     }
 
+    fn job(&self) -> &Job {
+        match self {
+            Self::Active(run) => &run.job,
+            Self::Ended(_, job) => job,
+        }
+    }
+
     /// Describes it.
     pub fn summary(&self, state: &State) -> RunSummary {
-        let (run, job): (RunDetails, &Job) = match self {
-            Self::Active(run) => (active_run(state, run, FieldSet::Extended), &run.job),
-            Self::Ended(run, job) => (ended_run(run, FieldSet::Extended), job),
+        let run = match self {
+            Self::Active(run) => active_run(state, run, FieldSet::Extended),
+            Self::Ended(run, _) => ended_run(run, FieldSet::Extended),
         };
-        let held = total(state.tasks_of_run(&self.info().id).map(|task| task.app.resources()));
-        let of_roles = job
-            .roles
-            .iter()
-            .flat_map(|role| std::iter::repeat_n(role.run(&job.run).resources(), role.instances as usize));
-        let resources = held.or_else(|| total(of_roles)).unwrap_or_else(|| job.run.resources());
+        let (info, job) = (self.info(), self.job());
+        let (resources, time_limit_seconds) = self.resources_and_limit(state);
         RunSummary {
-            run,
             labels: job.labels.clone(),
-            cpus: resources.cpus_milli as f64 / 1000.0,
-            mem: resources.mem_mib,
-            gpus: resources.gpus,
-            time_limit_seconds: job.run.max_run_seconds,
-            started_at: self.info().started_at,
+            time_limit_seconds,
+            description: job.description.clone(),
+            part_of: job.part_of(),
+            ..summary_of(run, info, resources)
         }
+    }
+
+    /// Returns what it holds or has asked for, and its `maxRunSeconds`.
+    fn resources_and_limit(&self, state: &State) -> (Resources, Option<u32>) {
+        // Its job may have been changed since.
+        if let Self::Ended(run, _) = self
+            && let Some(record) = state.history.record_of(run)
+        {
+            return (record.resources, record.limit_seconds);
+        }
+
+        let of_tasks = state.tasks_of_run(&self.info().id).map(|task| task.app.resources());
+        let held = of_tasks.reduce(|sum, part| sum.plus(&part));
+        (held.unwrap_or_else(|| self.job().resources()), self.job().run.max_run_seconds)
     }
 }
 
-fn total(parts: impl Iterator<Item = Resources>) -> Option<Resources> {
-    parts.reduce(|sum, part| sum.plus(&part))
+/// Describes a run of the history.
+pub fn recorded_summary(record: RunRecord) -> RunSummary {
+    let RunRecord { run, description, label, resources, limit_seconds, part_of } = record;
+    RunSummary {
+        labels: (!label.is_empty()).then(|| (RECORDED_LABEL.to_owned(), label)).into_iter().collect(),
+        time_limit_seconds: limit_seconds,
+        description: (!description.is_empty()).then_some(description),
+        part_of,
+        ..summary_of(ended_run(&run, FieldSet::Extended), &run.info, resources)
+    }
+}
+
+fn summary_of(run: RunDetails, info: &RunInfo, resources: Resources) -> RunSummary {
+    RunSummary {
+        run,
+        cpus: resources.cpus_milli as f64 / 1000.0,
+        mem: resources.mem_mib,
+        gpus: resources.gpus,
+        started_at: info.started_at,
+        ..RunSummary::default()
+    }
 }

@@ -94,6 +94,13 @@ const RESUME: Line = line(
     "clusterctl stop train; timeout 90 sh -c 'until clusterctl run --job train --resume --detach; do sleep 3; done'",
     Effect::None,
 );
+const ELASTIC: Line =
+    line("clusterctl run --cpus 0.1 --instances 1:3 --grow-after 5s --priority -1 -- sleep 15", Effect::None);
+const SWEEP: Line = line(
+    "clusterctl run --cpus 0.1 --retries 3 --array 0-5 --backup-tasks -- 'sleep $((GANTRY_INDEX / 5 * 10))' | grep '6 of 6'",
+    Effect::None,
+);
+const HISTORY: Line = line("clusterctl runs --since 1h | grep SUCCESS", Effect::None);
 const WRONG: Line = Line { command: "edit wrong {versions} && clusterctl compose up --build", ..FIX };
 const FOREIGN: Line = line(
     "cp -rT . ../colleague && cd ../colleague && edit good {versions} && clusterctl compose up --build",
@@ -140,7 +147,7 @@ const RUN_PRIVATE: Line = line(
     Effect::None,
 );
 
-pub(super) static ACTIONS: [Action; 22] = [
+pub(super) static ACTIONS: [Action; 23] = [
     action("release", &[RELEASE], &[]),
     action("move", &[MOVE], &[]),
     action("rollback", &[NOTE_RELEASE, RELEASE, line(ROLLBACK, Effect::Rollback)], &[]),
@@ -176,6 +183,7 @@ pub(super) static ACTIONS: [Action; 22] = [
     action("protect", &[PROTECTED], &[]),
     action("schedule", &[SCHEDULE], &[line("clusterctl compose up --remove-orphans", Effect::None)]),
     action("resume", &[RESUME], &[]),
+    action("spare-capacity", &[ELASTIC, SWEEP], &[HISTORY]),
     action("replace", &[REPLACE], &[SECOND_USER]),
     // A round with this step begins with a cluster of the last release.
     action("upgrade", &[UPGRADE], &[]),

@@ -33,6 +33,7 @@ impl PythonEnv {
 
 /// Returns the interpreter of an environment, and creates the environment if it does not exist.
 pub fn interpreter_of(environment: &PythonEnv) -> anyhow::Result<PathBuf> {
+    let _turn = crate::Claim::wait_for(&format!("environment {}", environment.name))?;
     let (folder, python) = (environment.folder(), environment.interpreter());
     if run_probe(&python, environment.probe).is_ok() {
         return Ok(python);

@@ -284,7 +284,10 @@ impl AgentMachine {
         let writes_lost = bus.chance(300);
         self.disk.checkpoints.retain(|_, _| !writes_lost);
         let exited = bus.rng.bool();
-        for container in self.containers.values_mut() {
+        for (task, container) in &mut self.containers {
+            if container.state == ContainerState::Running {
+                bus.checks.note_power_loss(task);
+            }
             container.power_off(bus.now);
         }
         self.containers.retain(|_, container| exited && container.kind == RuntimeKind::Docker);

@@ -147,7 +147,7 @@ impl Checks {
         self.check_tasks(now, before, entry);
         self.check_unique(now, entry);
         self.check_instances(now, entry);
-        self.check_runs(now, entry);
+        self.check_runs(now, before, entry);
         self.check_claims(now, before, entry);
         self.check_reverts(now, before, entry);
         self.check_outcomes(now, entry);
@@ -249,14 +249,16 @@ impl Checks {
         });
     }
 
-    /// I6: an instance has one run at a time.
+    /// I6: an instance has one run at a time, and an index at most a backup task beside it.
     fn check_instances(&mut self, now: Millis, entry: &ObservedEntry) {
         for event in &entry.applied.events {
             let Event::TaskPlaced { task } = event else { continue };
             let first = TaskId { incarnation: 0, ..task.id.clone() };
             let following = entry.after.tasks.range(first..).map(|(id, _)| id);
             let count = following.take_while(|id| id.instance == task.id.instance).count();
-            self.require(count <= 1, now, "I6", || {
+            let run = task.id.run().and_then(|run| entry.after.runs.get(run));
+            let most = if run.is_some_and(|run| run.job.has_backup_tasks()) { 2 } else { 1 };
+            self.require(count <= most, now, "I6", || {
                 format!("{} is one of {count} runs of an instance", task.id)
             });
         }

@@ -1,14 +1,15 @@
 //! Invariants of jobs, by the events of each entry. I18: a run begins once and ends once, and has no more attempts than
 //! its job allows; an array starts no index again that has succeeded, and succeeds only when all have. I19: a schedule starts at most one run for each planned time, in the order of these times, and none
-//! beside another run if its policy forbids that.
+//! beside another run if its policy forbids that. I65: a task that a loss of power has ended does not fail, and its run goes on if it asks
+//! to be requeued. I84: each run that ends has a record in the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::ids::{InstanceId, JobId, RunId};
+use base::ids::{InstanceId, JobId, RunId, TaskId};
 use base::time::Timestamp;
 use spec::job::ConcurrencyPolicy;
 use spec::wire::TaskState;
-use state::{Event, Run, RunOutcome, State, StopReason, Task};
+use state::{Event, Goal, Run, RunOutcome, State, StopReason, Task};
 
 use super::Checks;
 use crate::master::ObservedEntry;
@@ -21,13 +22,47 @@ pub(super) struct ObservedRuns {
     ended: BTreeSet<RunId>,
     /// The instances of active arrays that have succeeded.
     succeeded: BTreeMap<RunId, BTreeSet<InstanceId>>,
+    /// The tasks that ran when their machines lost power.
+    powered_off: BTreeSet<TaskId>,
     /// The latest planned time of each job for which a run has begun.
     pub(super) planned: BTreeMap<JobId, Timestamp>,
 }
 
 impl Checks {
-    pub(super) fn check_runs(&mut self, now: Millis, entry: &ObservedEntry) {
+    /// Notes that a task ran when its machine lost power.
+    pub(crate) fn note_power_loss(&mut self, task: &TaskId) {
+        self.runs.powered_off.extend(task.run().map(|_| task.clone()));
+    }
+
+    fn check_power_loss(
+        &mut self,
+        now: Millis,
+        task: &Task,
+        state: TaskState,
+        before: &State,
+        after: &State,
+    ) {
+        let Some(id) = task.id.run().filter(|_| self.runs.powered_off.remove(&task.id)) else { return };
+        self.require(state != TaskState::Failed, now, "I65", || {
+            format!("{} has failed because of a reboot", task.id)
+        });
+
+        let asks = |run: &&std::sync::Arc<Run>| {
+            run.job.run.restart.requeue_interrupted == Some(true) && !run.is_ending()
+        };
+        if task.goal == Goal::Running && before.runs.get(id).as_ref().is_some_and(asks) {
+            let has_failed = after
+                .past_run(id)
+                .is_some_and(|run| run.outcome == RunOutcome::Failed && run.info.array.is_none());
+            self.require(!has_failed, now, "I65", || format!("{id} is not requeued after a reboot"));
+        }
+    }
+
+    pub(super) fn check_runs(&mut self, now: Millis, before: &State, entry: &ObservedEntry) {
         for event in &entry.applied.events {
+            if let Event::TaskEnded { task, state, .. } = event {
+                self.check_power_loss(now, task, *state, before, &entry.after);
+            }
             match event {
                 Event::RunChanged { run } => self.check_run_change(now, run, &entry.after),
                 Event::RunEnded { run } => {
@@ -35,6 +70,14 @@ impl Checks {
                     let was_active = self.runs.active.remove(id);
                     self.runs.ended.insert(id.clone());
                     self.require(was_active, now, "I18", || format!("run {id} ends and was not active"));
+                    let is_recorded =
+                        [before, &entry.after].iter().any(|state| !state.feature_level().since_0_7())
+                            || entry
+                                .after
+                                .history
+                                .find(id)
+                                .is_some_and(|record| record.run.outcome == run.outcome);
+                    self.require(is_recorded, now, "I84", || format!("the history lacks the end of {id}"));
                     let seen = self.runs.succeeded.remove(id).map_or(0, |instances| instances.len() as u32);
                     let is_right = run.info.array.as_ref().is_none_or(|array| {
                         array.skipped + seen == array.succeeded()
@@ -53,11 +96,13 @@ impl Checks {
                             .entry(run.clone())
                             .or_default()
                             .insert(task.id.instance.clone());
-                        self.require(is_first, now, "I18", || {
+                        let has_rival = before.runs.get(run).is_some_and(|run| run.job.has_backup_tasks());
+                        self.require(is_first || has_rival, now, "I18", || {
                             format!("the index of {} succeeds again", task.id)
                         });
                     }
                 }
+                Event::TaskStartable { task } => self.check_size(now, task, &entry.after),
                 Event::TaskPlaced { task } => self.check_attempt(now, task, &entry.after),
                 _ => {}
             }
@@ -66,6 +111,16 @@ impl Checks {
         self.require(are_equal, now, "I18", || {
             format!("at index {} other runs are active than have begun and not ended", entry.applied.index)
         });
+    }
+
+    /// The instances of an elastic run start with a size within its range (I85).
+    fn check_size(&mut self, now: Millis, task: &Task, after: &State) {
+        let role = task.id.run().and_then(|run| after.runs.get(run)?.elastic_role());
+        if let Some((role, identity)) = role.filter(|role| role.has(task)).zip(task.identity.as_ref()) {
+            self.require(role.range.contains(&identity.count), now, "I85", || {
+                format!("{} starts as one of {}, and its range is {:?}", task.id, identity.count, role.range)
+            });
+        }
     }
 
     fn check_run_change(&mut self, now: Millis, run: &Run, after: &State) {

@@ -41,7 +41,13 @@ impl LeastDemand {
         let smallest = sizes.reduce(|one, other| one.zip(&other, u64::min));
         Self {
             each: smallest.unwrap_or_else(|| run.job.definition(&run.info.id).resources()),
-            count: if run.needs_all_places() { state.missing_instances(run) } else { 1 },
+            count: match run.elastic_role() {
+                Some(role) if run.is_choosing_size() => {
+                    role.range.start().saturating_sub(state.elastic_places(run)).max(1)
+                }
+                _ if run.needs_all_places() => state.missing_instances(run),
+                _ => 1,
+            },
         }
     }
 
@@ -87,9 +93,9 @@ fn free_without(state: &State, agent: &Agent, is_gone: impl Fn(&Task) -> bool) -
     agent.info.capacity.minus(&gone.fold(agent.reserved, |left, task| left.minus(&task.app.resources())))
 }
 
-/// Returns the tasks that are evicted with this one: all those of its run.
+/// Returns the tasks that are evicted with this one: all those of its run, unless that is elastic.
 fn evicted_with<'a>(state: &'a State, task: &'a Task) -> Vec<&'a Task> {
-    match task.id.run() {
+    match task.id.run().filter(|run| !state.runs[*run].job.is_elastic()) {
         Some(run) => state.tasks_of_run(run).map(|task| &**task).collect(),
         None => vec![task],
     }

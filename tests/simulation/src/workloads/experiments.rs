@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde_json::json;
 use state::{
-    BackupCommand, BackupSettings, Command, MirrorSetting, MirrorStep, ReplicaRole, VolumeClaim, VolumeStep,
-    VolumeTransferKind,
+    BackupCommand, BackupSettings, Command, JobCommand, MirrorSetting, MirrorStep, ReplicaRole, VolumeClaim,
+    VolumeStep, VolumeTransferKind,
 };
 
 use super::shop::{DATA, GROUP, definition};
@@ -139,8 +139,16 @@ fn kill_the_disk(world: &mut World<'_>) -> Checked {
     })
 }
 
-/// All machines lose their power, and that of the database boots last.
+/// All machines lose their power, and that of the database boots last. A batch job is requeued (I65).
 fn cut_the_power(world: &mut World<'_>) -> Checked {
+    let run = json!({"cpus": 0.01, "cmd": crate::agent::ENDLESS, "docker": {"image": "batch"}, "restart": {"policy": "NEVER", "requeueInterrupted": true}});
+    let job =
+        state::testing::fixture::job("script", json!({"roles": [{"name": "node", "instances": 3}]}), run);
+    let id = job.id.clone();
+    world.run(Command::Job(JobCommand::Create { job }))?;
+    world.run(Command::Job(JobCommand::Start { job: id.clone(), planned_for: None }))?;
+    world.pass(3_000)?;
+
     let before = world.existing(DATA)?.current_copy();
     let cluster = &mut *world.cluster;
     for master in cluster.masters.values_mut() {
@@ -155,6 +163,7 @@ fn cut_the_power(world: &mut World<'_>) -> Checked {
         );
     }
     world.pass(62_000)?;
+    world.run(Command::Job(JobCommand::Remove { job: id, stops_runs: true }))?;
     require(world.existing(DATA)?.current_copy() == before, "I68", || {
         "a slow boot has cost writes".to_owned()
     })

@@ -1,10 +1,11 @@
 //! I76: a run that waits for another starts exactly if that has ended as required. I77: a doubtful checkpoint never displaces the
-//! previous one, and a resumed run has both, and the variables, of the run that it continues.
+//! previous one, and a resumed run has both, the definition and the variables of the run that it continues.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::ids::{RunId, TreeId};
 use serde_json::json;
+use spec::app::EnvValue;
 use state::testing::fixture::job;
 use state::testing::runs::{job_id, saved_tree};
 use state::{
@@ -23,6 +24,8 @@ pub(super) struct Pipeline {
     /// Each with what it requires of the one before.
     stages: Vec<(RunId, RunMilestone)>,
     saves: u8,
+    /// The value of a variable in the definition with which each run of the training has begun.
+    rates: BTreeMap<RunId, EnvValue>,
 }
 
 fn checkpoints(state: &State, run: &RunId) -> BTreeSet<(bool, TreeId)> {
@@ -65,13 +68,16 @@ impl Pipeline {
     }
 
     /// Starts from nothing, from the latest checkpoint, or from that of a named run.
-    fn start_training(world: &mut World<'_>) -> Checked {
+    fn start_training(&mut self, world: &mut World<'_>) -> Checked {
+        // Each run is started from another definition.
+        let rate = world.rng.u32(..).to_string();
         let job = job(
             TRAINING,
             json!({"checkpoint": {"path": "out"}}),
-            json!({"cpus": 0.01, "cmd": "sleep", "taskKillGracePeriodSeconds": 1}),
+            json!({"cpus": 0.01, "cmd": "sleep", "env": {"RATE": rate}, "taskKillGracePeriodSeconds": 1}),
         );
-        world.run(Command::Job(JobCommand::Create { job }))?;
+        world.run(Command::Job(JobCommand::Create { job: job.clone() }))?;
+        world.run(Command::Job(JobCommand::Update { job: job.clone(), keeps_schedules: true }))?;
         let (state, is_named) = (world.state(), world.rng.bool());
         let ended = state.job(&job_id(TRAINING)).map(|job| job.ended_runs()).unwrap_or_default();
         let mut saved = ended.iter().filter(|run| !checkpoints(&state, &run.info.id).is_empty());
@@ -94,6 +100,17 @@ impl Pipeline {
         env.extend(own);
         let Outcome::RunStarted { id } = world.run(Command::Job(request.into()))? else { return Ok(()) };
         let state = world.state();
+        if let Some(run) = state.runs.get(&id) {
+            let expected = match earlier.filter(|_| state.feature_level().since_0_7()) {
+                Some(earlier) => self.rates.get(&earlier.info.id),
+                None => job.run.env.get("RATE"),
+            };
+            let rate = &run.job.run.env["RATE"];
+            require(expected.is_none_or(|expected| expected == rate), "I77", || {
+                format!("{id} has the rate {rate:?}, not {expected:?}")
+            })?;
+            self.rates.insert(id.clone(), rate.clone());
+        }
         let has_env = state.run_info(&id).is_some_and(|info| info.env.iter().eq(&env));
         require(checkpoints(&state, &id) == left && has_env, "I77", || {
             format!("{id} lacks {left:?} or {env:?}")
@@ -103,7 +120,7 @@ impl Pipeline {
     fn train(&mut self, world: &mut World<'_>) -> Checked {
         let (state, id) = (world.state(), job_id(TRAINING));
         let Some(run) = state.runs_of(&id).next().map(|run| run.info.id.clone()) else {
-            return Self::start_training(world);
+            return self.start_training(world);
         };
         let Some(task) = state.tasks_of_run(&run).next() else { return Ok(()) };
         if world.rng.u8(..3) == 0 {

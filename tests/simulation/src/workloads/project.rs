@@ -12,11 +12,11 @@ use spec::app::{App, Secret};
 use spec::job::JobDependency;
 use state::testing::cluster::app;
 use state::{
-    AccessCommand, Command, Deploy, GroupCommand, GroupDeploy, GroupRequest, ImageTag, Outcome, PushedImage,
-    ReleaseNote, ReleaseParts, ReleaseRequest, Requester, SECRETS_LABEL, SecretRecord, State, StoreCommand,
+    AccessCommand, Command, Deploy, GroupDeploy, GroupRequest, ImageTag, Outcome, PushedImage, ReleaseNote,
+    ReleaseParts, ReleaseRequest, Requester, SECRETS_LABEL, SecretRecord, State, StoreCommand,
 };
 
-use super::{Checked, Workload, World, require};
+use super::{Checked, Workload, World, by_person, require};
 
 const WEB: &str = "/project/web";
 const NIGHTLY: &str = "/project/nightly";
@@ -78,7 +78,7 @@ impl Workload for Project {
 
 impl Project {
     fn send(&mut self, world: &mut World<'_>, change: GroupDeploy, mark: u8) -> Checked<bool> {
-        let outcome = world.run(Command::Group(GroupCommand::Deploy(Box::new(change))))?;
+        let outcome = world.run(by_person(change))?;
         let is_accepted = matches!(outcome, Outcome::Deployed { .. });
         if let Some(last) = world.state().releases_of_group(&group()).last().filter(|_| is_accepted) {
             self.live = Some(mark);

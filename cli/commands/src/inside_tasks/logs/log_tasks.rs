@@ -202,10 +202,15 @@ pub fn started_in_run(run: &RunDetails, container: Option<&str>) -> Vec<LogTask>
     started.map(LogTask::of_run).collect()
 }
 
+/// Whether a task is of an instance that an elastic run has given up.
+pub fn is_removed(run: &RunDetails, task: &LogTask) -> bool {
+    run.removed_instances.iter().any(|instance| instance == task.instance_id())
+}
+
 /// Returns the latest task of each instance of a run, also those that have not been started.
 pub fn latest_tasks(run: &RunDetails) -> Vec<LogTask> {
     let mut latest = BTreeMap::<String, LogTask>::new();
-    for task in run.tasks.iter().map(LogTask::of_run) {
+    for task in run.tasks.iter().map(LogTask::of_run).filter(|task| !is_removed(run, task)) {
         let is_later = |known: &LogTask| split_task_id(&known.id).1 < split_task_id(&task.id).1;
         if latest.get(task.instance_id()).is_none_or(is_later) {
             latest.insert(task.instance_id().to_owned(), task);

@@ -21,7 +21,7 @@ use crate::output::table::{age, paint, print_done, print_json, table, text};
 use crate::output::terminal;
 
 /// The fields of a policy and the options that set them.
-const SETTINGS: [(&str, &str); 20] = [
+const SETTINGS: [(&str, &str); 22] = [
     ("allowRoot", "root"),
     ("allowPrivileged", "privileged"),
     ("allowHostNamespaces", "host-namespaces"),
@@ -37,6 +37,8 @@ const SETTINGS: [(&str, &str); 20] = [
     ("qos", "qos"),
     ("maxPriority", "max-priority"),
     ("maxResults", "max-results"),
+    ("defaultRunSeconds", "default-time"),
+    ("maxRunSeconds", "max-time"),
     ("maxTasks", "max-tasks"),
     ("maxCpus", "max-cpus"),
     ("maxMem", "max-mem"),
@@ -113,6 +115,8 @@ fn policy_change(args: &PolicyArgs) -> Map<String, Value> {
         ("allowHostNamespaces", host_namespaces),
         ("maxPriority", &args.max_priority),
         ("maxResults", &args.max_results),
+        ("defaultRunSeconds", &args.default_time),
+        ("maxRunSeconds", &args.max_time),
         ("maxTasks", max_tasks),
         ("maxCpus", max_cpus),
         ("maxMem", max_mem),
@@ -155,6 +159,9 @@ async fn show_policies(master: &MasterClient, output: Output, group: &str) -> an
                 Value::Array(entries) if entries.is_empty() => "none".to_owned(),
                 Value::Array(entries) => {
                     entries.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
+                }
+                Value::Number(seconds) if field.ends_with("Seconds") => {
+                    crate::args::duration_text(seconds.as_u64().unwrap_or_default() * 1000)
                 }
                 limit => limit.to_string(),
             };

@@ -10,7 +10,7 @@ use client::{MasterClient, Method, app_path};
 use crate::args::{DeploymentsArgs, Output, QueueArgs, YELLOW};
 use crate::lookups::deployments::{QUEUE_PATH, QueuedApp, created_apps, queue_items, running_deployments};
 use crate::lookups::ids::{find_deployment, short_deployment};
-use crate::lookups::jobs::waiting_runs;
+use crate::lookups::jobs::{run_title, waiting_runs};
 use crate::output::listing::{Listing, parse, show, take_field};
 use crate::output::standing::standing_line;
 use crate::output::table::{age, paint, print_json, table, time_until};
@@ -162,19 +162,30 @@ fn queue_lines(items: &[QueuedApp], runs: &BTreeMap<String, QueuedRun>, now: Tim
             left => format!("{left}s"),
         };
         let count = paint(YELLOW, &(item.count + item.unreachable.unwrap_or(0)).to_string());
-        ([item.app.id.clone(), count, age(item.since, now), delay], &item.reason, item.standing.as_ref())
+        (
+            [item.app.id.clone(), count, age(item.since, now), delay],
+            String::new(),
+            &item.reason,
+            item.standing.as_ref(),
+        )
     });
     let runs = runs.iter().map(|(id, run)| {
         let since = age(run.standing.as_ref().and_then(|standing| standing.since), now);
-        ([id.clone(), paint(YELLOW, "1"), since, "-".to_owned()], &run.reason, run.standing.as_ref())
+        (
+            [id.clone(), paint(YELLOW, "1"), since, "-".to_owned()],
+            run_title(run.number, run.description.as_deref()),
+            &run.reason,
+            run.standing.as_ref(),
+        )
     });
     let mut waiting: Vec<_> = apps.chain(runs).collect();
     waiting.cold_sort_by_key(|(.., standing)| {
         standing.and_then(|standing| standing.position).unwrap_or(u64::MAX)
     });
     let mut rows = table(&["APP OR RUN", "WAITING", "SINCE", "BACK-OFF"]);
-    for (cells, reason, standing) in waiting {
+    for (cells, title, reason, standing) in waiting {
         rows.add_row(cells);
+        rows.add_note(&title);
         rows.add_note(reason.as_deref().unwrap_or_default());
         rows.add_note(&standing_line(standing, now));
     }

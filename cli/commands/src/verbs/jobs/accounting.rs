@@ -5,15 +5,16 @@ use std::collections::BTreeSet;
 use anyhow::Context;
 use api::{RunDetails, RunPhase, RunSummary, UsageReport};
 use base::cold::ColdCollect;
+use base::time::Timestamp;
 use client::MasterClient;
 use serde_json::Value;
 
 use super::waiting::wait_text;
-use super::{array, painted_status};
+use super::{array, cpu_time, painted_status, peak_memory};
 use crate::args::Output;
 use crate::args::accounting::{RunsArgs, UsageArgs};
 use crate::lookups::ids::url_segment;
-use crate::lookups::jobs::waiting_runs;
+use crate::lookups::jobs::{run_title, waiting_runs};
 use crate::output::listing::{Listing, parse};
 use crate::output::table::{age, in_one_unit, table, text};
 
@@ -29,7 +30,12 @@ pub async fn runs(master: &MasterClient, output: Output, args: &RunsArgs) -> any
     if let Some(id) = &args.id {
         return super::runs(master, output, id).await;
     }
-    let mut path = format!("/v1/runs?ended={}", args.all);
+    let with_ended = args.all || args.since.is_some();
+    let mut path = format!("/v1/runs?ended={with_ended}");
+    if let Some(seconds) = args.since {
+        let since = system::clock::now().millis().saturating_sub(u64::from(seconds) * 1000);
+        path += &format!("&since={}", Timestamp::from_millis(since));
+    }
     path.extend(args.submitter.iter().map(|name| format!("&submitter={}", url_segment(name))));
     let answer = read(master, &path).await?;
     if output == Output::Json {
@@ -37,8 +43,21 @@ pub async fn runs(master: &MasterClient, output: Output, args: &RunsArgs) -> any
     }
     let waits = waiting_runs(master).await?;
     let now = master.now();
-    let mut rows = table(&["RUN", "SUBMITTER", "STATUS", "TIME", "LIMIT", "CPUS", "MEM", "GPUS", "AGENTS"]);
-    for RunSummary { run, cpus, mem, gpus, time_limit_seconds, started_at, .. } in parse::<Vec<_>>(&answer)? {
+    let mut rows = table(&[
+        "RUN",
+        "SUBMITTER",
+        "STATUS",
+        "TIME",
+        "LIMIT",
+        "CPUS",
+        "MEM",
+        "GPUS",
+        "AGENTS",
+        "CPU TIME",
+        "MAX MEM",
+    ]);
+    for summary in parse::<Vec<RunSummary>>(&answer)? {
+        let RunSummary { run, cpus, mem, gpus, time_limit_seconds, started_at, description, .. } = summary;
         let id = format!("{}/{}", run.job_id, run.id);
         let wait = waits.get(&id).map(|run| wait_text(run, now));
         rows.add_row([
@@ -51,7 +70,10 @@ pub async fn runs(master: &MasterClient, output: Output, args: &RunsArgs) -> any
             mem.to_string(),
             gpus.to_string(),
             hosts(&run),
+            cpu_time(run.used),
+            peak_memory(run.used),
         ]);
+        rows.add_note(&run_title(run.number, description.as_deref()));
         rows.add_note(&run.array.as_ref().map(array::summary).unwrap_or_default());
         rows.add_note(
             &wait
@@ -59,8 +81,9 @@ pub async fn runs(master: &MasterClient, output: Output, args: &RunsArgs) -> any
                 .unwrap_or_default(),
         );
     }
-    let empty = if args.all { "there are no runs" } else { "no run is active; --all also lists ended ones" };
-    Ok(Listing::Lines(rows.lines(&[3, 4, 5, 6, 7], empty)))
+    let empty =
+        if with_ended { "there are no runs" } else { "no run is active; --all also lists ended ones" };
+    Ok(Listing::Lines(rows.lines(&[3, 4, 5, 6, 7, 9, 10], empty)))
 }
 
 /// Names the first machine of a run, and counts the others.

@@ -45,7 +45,8 @@ pub fn add_array(job: &mut Value, args: &ArrayArgs) -> anyhow::Result<()> {
         ensure!(!lines.is_empty(), "{} has no lines", text_file::shown_name(file));
     }
     ensure!(indexes.is_some() || !lines.is_empty(), "--array needs indexes, as in 0-299%8, or --each-line");
-    job["array"] = json!(JobArray { indexes, lines, max_parallel, batch: args.batch });
+    job["array"] =
+        json!(JobArray { indexes, lines, max_parallel, batch: args.batch, backup_tasks: args.backup_tasks });
     if let Some(file) = &args.each_line {
         ensure!(
             job.to_string().len() <= BODY_BYTES_MAX,
@@ -162,6 +163,10 @@ pub fn summary(array: &ArrayInfo) -> String {
         if count > 0 {
             line += &format!(", {count} {state}");
         }
+    }
+    if let Some(started) = array.backup_tasks {
+        line +=
+            &format!("; backup tasks: {started} started, {} finished first", array.backup_wins.unwrap_or(0));
     }
     line
 }

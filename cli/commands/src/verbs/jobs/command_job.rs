@@ -4,10 +4,9 @@ use serde_json::{Value, json};
 use spec::job::{Framework, TEMPORARY_LABEL};
 use uuid::Uuid;
 
-use super::interactive::{HOLDER, with_place};
+use super::interactive::{HOLDER, after_login, shell_command, with_place};
 use crate::args::RunArgs;
 use crate::args::run_task::TaskArgs;
-use crate::host::shell::quote;
 
 /// The role of the instances that `run --instances` starts.
 const INSTANCES_ROLE: &str = "worker";
@@ -37,6 +36,9 @@ pub fn job_of(args: &RunArgs, group: &str) -> Value {
         }
         None => job["run"]["cmd"] = shell_command(&args.command).into(),
     }
+    if args.task.login {
+        job["run"]["cmd"] = after_login(job["run"]["cmd"].as_str().unwrap_or_default()).into();
+    }
     if args.name.is_none() {
         job["labels"] = json!({TEMPORARY_LABEL: "true"});
     }
@@ -56,11 +58,14 @@ pub fn job_of(args: &RunArgs, group: &str) -> Value {
     if let Some(priority) = args.priority {
         job["priority"] = priority.into();
     }
+    if let Some(priority) = args.queue_priority {
+        job["queuePriority"] = priority.into();
+    }
     if args.best_effort {
         job["run"]["bestEffort"] = true.into();
     }
-    if let Some(instances) = args.instances {
-        job["roles"] = json!([{"name": INSTANCES_ROLE, "instances": instances}]);
+    if args.instances.is_some() {
+        job["roles"] = json!([worker_role(args)]);
     }
     if let Some(framework) = args.gang.framework {
         job["framework"] = framework.name().into();
@@ -100,24 +105,28 @@ fn add_task_options(run: &mut Value, args: &TaskArgs) {
 
 /// Returns the roles that a framework needs. Only workers get GPUs, and the scheduler of ps-lite has next to nothing to do.
 fn framework_roles(framework: Framework, args: &RunArgs) -> Value {
-    let instances = args.instances.unwrap_or(1);
+    let mut worker = worker_role(args);
     if framework != Framework::PsLite {
-        return json!([{"name": INSTANCES_ROLE, "instances": instances}]);
+        return json!([worker]);
     }
-    let [scheduler, server, worker] = Framework::PS_LITE_ROLES;
+    let [scheduler, server, _] = Framework::PS_LITE_ROLES;
+    worker["completes"] = true.into();
     json!([
         {"name": scheduler, "cpus": args.cpus.min(0.5), "gpus": 0},
         {"name": server, "instances": args.gang.servers.unwrap_or(1), "gpus": 0},
-        {"name": worker, "instances": instances, "completes": true},
+        worker,
     ])
 }
 
-/// Returns arguments as a command for the shell; a single one is such a command already.
-pub(super) fn shell_command(arguments: &[String]) -> String {
-    match arguments {
-        [command] => command.clone(),
-        arguments => arguments.iter().map(|argument| quote(argument)).collect::<Vec<_>>().join(" "),
+fn worker_role(args: &RunArgs) -> Value {
+    let mut role = json!({"name": INSTANCES_ROLE, "instances": args.instances.map_or(1, |range| range.min)});
+    if let Some(max) = args.instances.and_then(|range| range.max) {
+        role["maxInstances"] = max.into();
     }
+    if let Some(seconds) = args.grow_after {
+        role["growAfterSeconds"] = seconds.into();
+    }
+    role
 }
 
 #[cfg(test)]

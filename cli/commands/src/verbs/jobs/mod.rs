@@ -12,8 +12,8 @@ mod run_watch;
 pub mod slurm;
 pub mod waiting;
 
-use anyhow::{Context, ensure};
-use api::{CallerInfo, JobInfo, RunDetails, RunTaskInfo};
+use anyhow::{Context, bail, ensure};
+use api::{CallerInfo, JobInfo, RunDetails, RunTaskInfo, UsedInfo};
 use base::ids::{GroupId, RunId, TaskId};
 use base::time::Timestamp;
 use client::{MasterClient, Method};
@@ -26,11 +26,11 @@ use crate::changing::uploads::files::LocalFiles;
 use crate::lookups::apps::{has_persistent, require_wipe, wipe_parameter};
 use crate::lookups::ids::{find_app_or_task, is_short, short_task};
 use crate::lookups::jobs::{
-    active_run, complete_job, ended_runs, find_job, is_enabled, job_id, put_job, run_id, run_named, run_path,
-    runs_left, waiting_runs,
+    active_run, complete_job, ended_runs, find_job, find_own_job, is_enabled, job_id, put_job, run_id,
+    run_named, run_path, runs_left, waiting_runs,
 };
 use crate::output::listing::{Listing, parse, show};
-use crate::output::table::{age, number, paint, print_json, table, text, time_until};
+use crate::output::table::{age, in_one_unit, number, paint, print_json, table, text, time_until};
 use crate::output::terminal;
 
 /// Number of runs in a list that say what they have not saved. Each takes a request.
@@ -70,15 +70,21 @@ async fn run_to_stop(master: &MasterClient, id: &str) -> anyhow::Result<RunId> {
     if let Some(run) = find_run(master, id).await? {
         return Ok(run);
     }
-    let job = find_job(master, id).await?.with_context(|| {
+    let job = find_own_job(master, id).await?.with_context(|| {
         format!(
             "{id} is not a run: `clusterctl runs JOB` lists them. To stop an app: clusterctl scale {id} 0"
         )
     })?;
-    let none =
-        || format!("no run of job {id} is active: `clusterctl runs {id}` shows how the last ones ended");
-    let active = active_run(id, &job)?.with_context(none)?;
-    Ok(active.parse()?)
+    if let Some(active) = active_run(id, &job)? {
+        return Ok(active.parse()?);
+    }
+
+    let with_colleagues = find_job(master, id).await?;
+    if let Some(other) = with_colleagues.iter().flat_map(|job| runs_left(job, false)).next() {
+        let (run, submitter) = (format!("{id}/{}", other.id), text(other.submitter.as_ref()));
+        bail!("no run of yours is active in job {id}. To stop the one of {submitter}: clusterctl stop {run}");
+    }
+    bail!("no run of job {id} is active: `clusterctl runs {id}` shows how the last ones ended")
 }
 
 /// Reads a job from a file, or from standard input if that is `-`. Refuses misspelt fields unless unknown ones are allowed.
@@ -192,7 +198,8 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
         return Ok(Listing::Json(as_sent.collect()));
     }
     let (now, waits) = (master.now(), waiting_runs(master).await?);
-    let mut rows = table(&["RUN", "STATUS", "CREATED", "ENDED", "TASKS"]);
+    let mut rows = table(&["RUN", "STATUS", "CREATED", "ENDED", "TASKS", "CPU TIME", "MAX MEM"]);
+    let is_shared = runs.iter().any(|run| run.submitter != runs[0].submitter);
     for (position, run) in runs.into_iter().enumerate() {
         let id = format!("{job}/{}", run.id);
         let wait = waits.get(&id).map(|run| wait_text(run, now));
@@ -204,25 +211,55 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
             age(run.completed_at.map(|at| at.0), now),
             run.instances
                 .map_or_else(|| run.tasks.len().to_string(), |all| format!("{}/{}", all.running, all.total)),
+            cpu_time(run.used),
+            peak_memory(run.used),
         ]);
+        if is_shared && let Some(submitter) = &run.submitter {
+            rows.add_note(&format!("submitted by {submitter}"));
+        }
         if let Some(indexes) = &run.array {
             rows.add_note(&array::summary(indexes));
         }
+        rows.add_note(&sizes_note(&run.sizes));
         rows.add_note(&wait.or(run.reason).unwrap_or_default());
         if let Some(id) = saving {
             rows.add_note(&results::save_failure(master, &id).await.unwrap_or_default());
         }
-        if let Some(eviction) = run.tasks.iter().filter_map(|task| task.eviction.as_ref()).next_back() {
+        // The sizes of an elastic run tell what its evictions have led to.
+        let last_eviction = run.tasks.iter().filter_map(|task| task.eviction.as_ref()).next_back();
+        if run.sizes.is_empty()
+            && let Some(eviction) = last_eviction
+        {
             rows.add_note(&eviction.to_string());
         }
     }
     let (mut lines, history) =
-        (rows.lines(&[2, 3, 4], "the job has not run yet"), found.history.unwrap_or_default());
+        (rows.lines(&[2, 3, 4, 5, 6], "the job has not run yet"), found.history.unwrap_or_default());
     if let Some(reason) = history.skip_reason {
         let (count, last) = (number(history.skipped_count), age(history.last_skipped_at.map(|at| at.0), now));
         lines.extend([format!("skipped starts: {count}, the last one {last} ago"), format!("  {reason}")]);
     }
     Ok(Listing::Lines(lines))
+}
+
+/// Names the latest sizes of an elastic run.
+fn sizes_note(sizes: &[api::RunSize]) -> String {
+    const SHOWN: usize = 12;
+    if sizes.is_empty() {
+        return String::new();
+    }
+    let skipped = sizes.len().saturating_sub(SHOWN);
+    let shown = Vec::from_iter(sizes[skipped..].iter().map(|size| size.instances.to_string()));
+    format!("sizes so far: {}{}", if skipped > 0 { "..., " } else { "" }, shown.join(", "))
+}
+
+fn cpu_time(used: Option<UsedInfo>) -> String {
+    text(used.map(|used| in_one_unit((used.cpu_seconds * 1000.0) as u64)))
+}
+
+/// In MiB, like the memory that a run asks for.
+fn peak_memory(used: Option<UsedInfo>) -> String {
+    text(used.map(|used| used.peak_mem_bytes.div_ceil(1 << 20).to_string()))
 }
 
 fn painted_status(status: &str) -> String {
@@ -236,7 +273,8 @@ fn painted_status(status: &str) -> String {
 
 /// Lists the tasks of a run, and below them what the run waits for.
 fn task_lines(tasks: &[RunTaskInfo], wait: Option<&str>, now: Timestamp) -> Vec<String> {
-    let mut rows = table(&["INSTANCE", "TASK", "STATUS", "AGENT", "STARTED", "ENDED", "EXIT"]);
+    let mut rows =
+        table(&["INSTANCE", "TASK", "STATUS", "AGENT", "STARTED", "ENDED", "EXIT", "CPU TIME", "MAX MEM"]);
     for task in tasks {
         rows.add_row([
             text(task.instance.as_ref()),
@@ -246,13 +284,15 @@ fn task_lines(tasks: &[RunTaskInfo], wait: Option<&str>, now: Timestamp) -> Vec<
             age(task.started_at.0, now),
             age(task.completed_at.map(|at| at.0), now),
             number(task.exit_code),
+            cpu_time(task.used),
+            peak_memory(task.used),
         ]);
         if let Some(eviction) = &task.eviction {
             rows.add_note(&eviction.to_string());
         }
     }
     rows.add_note(wait.unwrap_or_default());
-    rows.lines(&[4, 5, 6], "the run has no task yet")
+    rows.lines(&[4, 5, 6, 7, 8], "the run has no task yet")
 }
 
 /// Stops a run, or the active run of a job.

@@ -130,9 +130,16 @@ pub(super) async fn report_saved(
     };
     saved.failure.iter().for_each(|failure| terminal::print_error(failure));
     if !saved.checkpoints.is_empty() {
+        // A resumed run keeps the results of its definition, also without --collect.
+        if ended.status() == RunPhase::Success && !saved.paths.is_empty() && options.is_empty() {
+            terminal::print_error(&format!("to fetch its results: clusterctl collect {id}"));
+        }
         let failed = if ended.array.is_some() { " --failed" } else { "" };
         terminal::print_error(&match ended.status() == RunPhase::Success {
-            true => format!("to fetch its last checkpoint: clusterctl collect {id}"),
+            true if saved.paths.is_empty() => {
+                format!("to fetch its last checkpoint: clusterctl collect {id}")
+            }
+            true => format!("to fetch its last checkpoint: clusterctl collect {id} --checkpoint"),
             false => {
                 format!(
                     "to continue from its checkpoint: clusterctl run --job {} --resume={}{failed}{options}",
@@ -141,6 +148,11 @@ pub(super) async fn report_saved(
                 )
             }
         });
+        if ended.reason.as_deref().is_some_and(|reason| reason.contains("maxRunSeconds")) {
+            terminal::print_error(
+                "that has the same time limit; for another, repeat your own command with --resume and a new --time",
+            );
+        }
         if ended.status() != RunPhase::Success
             && ended.tasks.iter().filter(|task| task.status() == TaskPhase::Failed).count() > 1
         {
@@ -152,16 +164,28 @@ pub(super) async fn report_saved(
     saved.checkpoints.is_empty() && saved.failure.is_none()
 }
 
-/// Returns a note for a run that starts from nothing, if the one before it has left unfinished work.
-pub(super) async fn unresumed_note(master: &MasterClient, id: &RunId) -> Option<String> {
+/// Returns a note for a run that starts from nothing, if its submitter's run before it has left unfinished work.
+pub(super) async fn unresumed_note(
+    master: &MasterClient,
+    id: &RunId,
+    submitter: Option<&str>,
+) -> Option<String> {
     let before = runs_before(master, id).await.ok()?.into_iter().next()?;
     let RunFiles { id, run, saved } = RunFiles::of_one(master, before).await.ok()?;
-    (run.status() != RunPhase::Success && !saved.checkpoints.is_empty()).then(|| {
+    let is_own = run.submitter.as_deref() == submitter;
+    (is_own && run.status() != RunPhase::Success && !saved.checkpoints.is_empty()).then(|| {
         format!(
             "note: this run starts from the beginning. --resume={} would continue the one before it",
             id.name()
         )
     })
+}
+
+/// Returns a note for a run that continues another one than its submitter's last.
+pub(super) async fn skipped_note(master: &MasterClient, id: &RunId, resumed: &str) -> Option<String> {
+    let last = runs_before(master, id).await.ok()?.into_iter().next()?;
+    (last.to_string() != resumed)
+        .then(|| format!("note: this continues {resumed}, and not your later run {}", last.name()))
 }
 
 /// Whether a job keeps results or checkpoints.

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use system::tasks::spawn_blocking;
 
 use super::command_job::job_of;
-use super::results::{report_saved, saves_files, unresumed_note, unsaved_options};
+use super::results::{report_saved, saves_files, skipped_note, unresumed_note, unsaved_options};
 use super::run_output::{self, FollowedRun};
 use super::run_watch::RunWatch;
 use super::waiting::wait_for_start;
@@ -63,6 +63,10 @@ async fn save_and_run(master: &MasterClient, output: Output, args: &RunArgs) -> 
     ensure!(
         !args.results.collect.iter().any(|path| path.to_string_lossy().contains(['*', '?'])),
         "--collect takes no patterns: name each file, or a directory that has them"
+    );
+    ensure!(
+        args.grow_after.is_none() || args.instances.is_some_and(|range| range.max.is_some()),
+        "--grow-after needs a range, such as --instances 2:8"
     );
     refuse_directives(args)?;
     if args.results.resume.is_some() {
@@ -225,14 +229,14 @@ async fn try_out(master: &MasterClient, job: &Value, file: Option<&SourcedDefini
 }
 
 /// Whether the job of a run is removed at its end, and with it the run and its log. That of an array stays, for its logs and
-/// for a rerun, and so does one whose only result is its checkpoint.
+/// for a rerun, and so does one with a checkpoint.
 fn is_temporary(args: &RunArgs) -> bool {
     !args.command.is_empty()
         && args.name.is_none()
         && !args.detach
         && !args.array.is_array()
         && args.results.keep.is_none()
-        && (args.results.checkpoint.is_none() || !args.results.collect.is_empty())
+        && args.results.checkpoint.is_none()
 }
 
 /// A master has refused to start a run.
@@ -250,7 +254,12 @@ async fn run_to_end(
     // One listener for all steps: it also reports an interrupt that comes while a step ends.
     let mut interrupts = StopSignals::listen()?;
     let id = job_id(job)?;
-    ensure!(!args.array.failed || job["array"].is_object(), "--failed needs a job array, and {id} is none");
+    // It then has the definition of the earlier run.
+    let may_differ = args.job.is_some() && args.results.resume.is_some();
+    ensure!(
+        !args.array.failed || job["array"].is_object() || may_differ,
+        "--failed needs a job array, and {id} is none"
+    );
     if args.job.is_none() {
         tokio::select! {
             saved = put_job(master, job, false) => drop(saved.map_err(|error| with_lasting_group(error, job))?),
@@ -260,14 +269,23 @@ async fn run_to_end(
             }
         }
     }
-    let started = start(master, id, args, &mut interrupts).await;
+    let started = start(master, job, args, &mut interrupts).await;
     let StartedRun { answer, signal } = started.map_err(|error| match refusal(&error) {
         Some(refused) => anyhow::Error::new(NotStarted(refused.to_string())),
         None => error,
     })?;
-    let run: RunId = format!("{id}/{}", parse::<RunDetails>(&answer)?.id).parse()?;
+    let details: RunDetails = parse(&answer)?;
+    let run: RunId = format!("{id}/{}", details.id).parse()?;
     if job["checkpoint"].is_object() && args.results.resume.is_none() && signal.is_none() {
-        unresumed_note(master, &run).await.iter().for_each(|note| terminal::print_error(note));
+        unresumed_note(master, &run, details.submitter.as_deref())
+            .await
+            .iter()
+            .for_each(|note| terminal::print_error(note));
+    }
+    if signal.is_none()
+        && let Some(resumed) = &details.resumed
+    {
+        skipped_note(master, &run, resumed).await.iter().for_each(|note| terminal::print_error(note));
     }
     if args.detach && signal.is_none() {
         print_answer(output, &answer, &run.to_string())?;
@@ -275,7 +293,7 @@ async fn run_to_end(
     }
     let following = async {
         let ended = follow(master, output, args, job, &run).await?;
-        if saves_files(job)
+        if (saves_files(job) || may_differ)
             && report_saved(master, &run, &ended.ended, &unsaved_options(args)).await
             && ended.ended.status() != RunPhase::Success
             && let Some(path) = job["checkpoint"]["path"].as_str()
@@ -375,7 +393,7 @@ struct StartedRun {
 /// be stopped. A second interrupt ends the request.
 async fn start(
     master: &MasterClient,
-    job: &str,
+    job: &Value,
     args: &RunArgs,
     interrupts: &mut StopSignals,
 ) -> anyhow::Result<StartedRun> {
@@ -384,8 +402,12 @@ async fn start(
         (false, false) => "?attach=true",
         (false, true) => "",
     };
+    // A colleague may save a job of the same name before this request arrives.
+    let definition = (args.name.is_some() || args.file.is_some()).then(|| job.clone());
+    let job = job_id(job)?;
     let path = format!("/v1/jobs/{job}/runs{query}");
-    let parameters = Some(json!(parameters_of(args))).filter(|parameters| *parameters != json!({}));
+    let parameters = Some(json!(RunParameters { definition, ..parameters_of(args) }))
+        .filter(|parameters| *parameters != json!({}));
     let mut request = pin!(master.call(Method::POST, &path, parameters.as_ref()));
     let signal = tokio::select! {
         answer = &mut request => return Ok(StartedRun { answer: answer?, signal: None }),
@@ -413,9 +435,9 @@ async fn follow(
     let mut watch = watch?;
     wait_for_start(master, !args.command.is_empty(), &mut watch).await?;
     if args.task.tty {
-        super::interactive::attend(master, run, &args.command).await;
+        super::interactive::attend(master, run, args).await;
     }
-    if job["array"].is_object() {
+    if watch.run.array.is_some() {
         return array::follow(master, output, Some(args), watch).await;
     }
     let followed = run_output::follow(master, output, job, watch).await;
@@ -441,7 +463,7 @@ fn exit_code(args: &RunArgs, run: &RunId, followed: &FollowedRun) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let reason = text(ended.reason.as_ref());
-    terminal::print_error(&match is_temporary(args) && args.results.checkpoint.is_none() {
+    terminal::print_error(&match is_temporary(args) {
         // Its id would be of no use.
         true => format!("the command has failed: {reason} (`--name JOB` keeps the run and its log)"),
         false => format!("{run} has failed: {reason}"),

@@ -29,7 +29,8 @@ use crate::inside_tasks::logs::log_lines::{
     LineFormat, Unwritable, is_error, print_note, take_lines, write_all,
 };
 use crate::inside_tasks::logs::log_tasks::{
-    LogQueue, LogTask, TASKS_MAX, log_path, split_task_id, tasks_of_run, unended_tasks, unseen_tasks,
+    LogQueue, LogTask, TASKS_MAX, is_removed, log_path, split_task_id, tasks_of_run, unended_tasks,
+    unseen_tasks,
 };
 use crate::inside_tasks::logs::older_masters::{PrintedAmount, print_task};
 use crate::inside_tasks::logs::{self, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
@@ -112,7 +113,8 @@ pub(super) async fn follow(
             }
             () = printer.changed.notified(), if is_watching => {}
             else => {
-                let last_tasks: Vec<LogTask> = printer.last_tasks.take().into_values().collect();
+                let mut last_tasks: Vec<LogTask> = printer.last_tasks.take().into_values().collect();
+                last_tasks.retain(|task| !is_removed(&printer.run.borrow(), task));
                 // For an attempt that was replaced, the warning is enough.
                 is_complete &= !last_tasks.iter().any(|task| incomplete.contains(&task.id));
                 return Ok(FollowedRun { ended: printer.run.take(), is_complete, last_tasks });
@@ -201,7 +203,11 @@ fn new_evictions(run: &RunDetails, told: &mut BTreeSet<u32>) -> Vec<String> {
     let evictions =
         run.tasks.iter().filter_map(|task| Some((split_task_id(&task.id).1, task.eviction.as_ref()?)));
     let new = evictions.filter(|(attempt, _)| told.insert(*attempt));
-    new.map(|(_, eviction)| format!("the run was {eviction}; it is queued again")).collect()
+    let message = |(_, eviction)| match run.sizes.is_empty() {
+        true => format!("the run was {eviction}; it is queued again"),
+        false => format!("an instance was {eviction}; the run restarts with what fits"),
+    };
+    new.map(message).collect()
 }
 
 /// Whether a log certainly was the whole output of its task, unchanged.
@@ -275,6 +281,12 @@ impl RunPrinter<'_> {
             }
             for message in new_evictions(&run, &mut evictions) {
                 print_note(message).await;
+            }
+            let size = run.sizes.last().map(|size| size.instances).filter(|size| *size > 0);
+            let before = self.run.borrow().sizes.last().map(|size| size.instances);
+            if let Some(size) = size.filter(|size| before.is_some_and(|before| before != *size)) {
+                print_note(format!("the run has changed its size, and continues with {size} instances"))
+                    .await;
             }
             self.note(run);
             if watch.has_ended() {

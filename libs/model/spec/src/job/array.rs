@@ -33,6 +33,9 @@ pub struct JobArray {
     /// Maximum number of indexes that one task runs, one after the other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<u32>,
+    /// Whether slow indexes get a second task when nothing is left to start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backup_tasks: bool,
 }
 
 /// A set of indexes that is not empty, written as `0-99,200-298:2,500`.
@@ -167,6 +170,11 @@ impl JobArray {
 }
 
 impl Job {
+    /// Whether it is an array whose slow indexes get a second task.
+    pub fn has_backup_tasks(&self) -> bool {
+        self.array.as_ref().is_some_and(|array| array.backup_tasks)
+    }
+
     /// Returns the definition of the task for one index of an array. Its variables are part of it, so that agents need not know
     /// about arrays.
     pub fn index_definition(&self, run: &RunId, index: u32) -> App {
@@ -212,6 +220,16 @@ pub(super) fn array_rules(job: &Job) -> Option<Violation> {
     } else if array.batch.is_some() && job.results.as_ref().is_some_and(|results| !results.paths.is_empty()) {
         let reason = "indexes that share a sandbox would overwrite each other's. Print the results instead";
         ("/array/batch", format!("cannot be combined with collected files: {reason}"))
+    } else if array.backup_tasks && array.batch.is_some() {
+        (
+            "/array/backupTasks",
+            "cannot be combined with batch, since a backup task repeats a single index".to_owned(),
+        )
+    } else if array.backup_tasks && job.checkpoint.is_some() {
+        (
+            "/array/backupTasks",
+            "cannot be combined with a checkpoint, which two tasks would write at once".to_owned(),
+        )
     } else {
         return None;
     };
@@ -256,7 +274,12 @@ mod tests {
         let sweep = job(json!({"lines": ["a b", "c"]})).unwrap();
         let env = sweep.index_definition(&RunId::lowest(sweep.id.clone()), 1).env;
         assert_eq!(json!(env), json!({"GANTRY_INDEX": "1", "GANTRY_COUNT": "2", "GANTRY_LINE": "c"}));
-        for array in [json!({}), json!({"lines": ["a"], "indexes": "0-1"}), json!({"indexes": "x"})] {
+        for array in [
+            json!({}),
+            json!({"lines": ["a"], "indexes": "0-1"}),
+            json!({"indexes": "x"}),
+            json!({"indexes": "0-9", "batch": 2, "backupTasks": true}),
+        ] {
             assert!(job(array.clone()).is_none(), "{array}");
         }
     }

@@ -32,6 +32,19 @@ impl Job {
         App { health_checks: role.health_checks.clone(), ..app }
     }
 
+    /// Returns what a run asks for: all its instances together, or one index of an array.
+    pub fn resources(&self) -> Resources {
+        let of_role = |role: &super::RoleSpec| {
+            let each = role.run(&self.run).resources();
+            each.zip(&each, |amount, _| amount.saturating_mul(role.instances.into()))
+        };
+        self.roles
+            .iter()
+            .map(of_role)
+            .reduce(|sum, role| sum.plus(&role))
+            .unwrap_or_else(|| self.run.resources())
+    }
+
     fn definition_of(&self, run: &RunId, spec: &RunSpec, ports: &[RolePort]) -> App {
         let networks = match &spec.networks[..] {
             [] => vec![Network { mode: NetworkMode::Host, name: None, labels: BTreeMap::new() }],
@@ -39,8 +52,8 @@ impl Job {
         };
         let is_host_mode = networks.iter().all(|network| network.mode == NetworkMode::Host);
         let expunge_after_seconds = match spec.restart.policy {
-            RestartPolicy::Never => UNREACHABLE_SECONDS,
-            RestartPolicy::OnFailure => 0,
+            RestartPolicy::Never if !self.is_elastic() => UNREACHABLE_SECONDS,
+            RestartPolicy::Never | RestartPolicy::OnFailure => 0,
         };
         // Nothing takes the place of an instance with persistent volumes: the next one starts on the same machine.
         let stays = spec.volumes.iter().any(|volume| matches!(volume, Volume::Persistent { .. }));

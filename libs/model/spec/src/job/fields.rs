@@ -123,6 +123,10 @@ const MEANINGS: &[(&str, &str)] = &[
         "Runs of higher priority are placed first, and evict work of lower priority if there is no room; 0 without it. Metronome does not have this field.",
     ),
     (
+        "queuePriority",
+        "Of runs with the same `priority`, those with a higher value are placed first. It evicts nothing; 0 without it. Metronome does not have this field.",
+    ),
+    (
         "bestEffort",
         "Tasks use the CPU and memory that services have reserved and leave unused, and are evicted when these need it. Metronome does not have this field.",
     ),
@@ -154,13 +158,22 @@ const MEANINGS: &[(&str, &str)] = &[
         "array.batch",
         "Maximum number of indexes that one task runs in turn. After a crash, they may run again.",
     ),
+    (
+        "array.backupTasks",
+        "When nothing is left to start, slow indexes get a second task on another machine. The first success counts.",
+    ),
     ("array.maxParallel", "Maximum number of tasks at once. By default as many as fit."),
     (
         "framework",
         "Connects the instances of `roles` as PyTorch, MPICH or ps-lite expect. Metronome does not have this field.",
     ),
     ("roles[].name", "Required. The name, which the DNS names of the instances begin with."),
-    ("instances", "Number of instances."),
+    ("instances", "Number of instances. With `maxInstances` it is the minimum."),
+    (
+        "maxInstances",
+        "Makes the job elastic: the role gets up to this many instances from spare capacity, and gives them back when the room is needed. Only the last role may have it.",
+    ),
+    ("growAfterSeconds", "Time for which room has to stay free before the run grows into it; 60 without it."),
     (
         "completes",
         "The run succeeds when the instances of these roles have ended with 0; without any, when all have.",

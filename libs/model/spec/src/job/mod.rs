@@ -8,6 +8,7 @@
 mod array;
 pub mod batch;
 mod definition;
+mod elastic;
 pub mod fields;
 mod framework;
 mod identity;
@@ -46,6 +47,7 @@ pub fn create(document: &Value) -> Result<Job, Violations> {
     Violations::check(validate::rules(&job))?;
     Violations::check(saved_files::violations(&job))?;
     Violations::check(array::array_rules(&job).into_iter().collect())?;
+    Violations::check(elastic::range_rules(&job).into_iter().collect())?;
     Ok(job)
 }
 

@@ -27,7 +27,13 @@ pub const TEMPORARY_LABEL: &str = "GANTRY_TEMPORARY";
 /// The label of a job whose runs get numbers that the cluster never gives again. Its value is `true`.
 pub const NUMBERED_LABEL: &str = "GANTRY_NUMBERED";
 
-/// The variable in which the tasks of such a run find its number.
+/// The only label of a job that the short records of its runs keep. Its value is any text, and is cut to a few hundred bytes.
+pub const RECORDED_LABEL: &str = "GANTRY_RECORDED";
+
+/// The label of a job whose runs belong to the run with this number, and are found by that number too.
+pub const PART_OF_LABEL: &str = "GANTRY_PART_OF";
+
+/// The variable in which the tasks of a numbered run find its number.
 pub const NUMBER_VARIABLE: &str = "GANTRY_RUN_NUMBER";
 
 /// A job as it is stored, run and shown.
@@ -62,6 +68,9 @@ pub struct Job {
     /// Runs of higher priority are placed first, and evict work of lower priority. A field of ours.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i32,
+    /// Orders runs of the same priority in the queue, the highest first. It evicts nothing. A field of ours.
+    #[serde(default, rename = "queuePriority", skip_serializing_if = "is_default")]
+    pub queue_priority: i32,
 }
 
 /// A job that has to succeed before this one runs.
@@ -366,6 +375,7 @@ impl Job {
             || self.framework.is_some()
             || self.saves_files()
             || self.priority != 0
+            || self.has_fields_after_0_6()
             || self.run.best_effort
             || has_files
     }
@@ -374,6 +384,21 @@ impl Job {
     pub fn has_fields_after_0_5(&self) -> bool {
         self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.marker.is_some())
             || !self.roles.is_empty() && self.run.restart.has_requeue_rules()
+    }
+
+    /// Whether masters of 0.6 would lose a field.
+    pub fn has_fields_after_0_6(&self) -> bool {
+        self.queue_priority != 0 || self.is_elastic() || self.has_backup_tasks()
+    }
+
+    /// Whether it is removed some time after its last run.
+    pub fn is_temporary(&self) -> bool {
+        self.labels.get(TEMPORARY_LABEL).is_some_and(|value| value == "true")
+    }
+
+    /// Returns the number of the run that its runs are a part of ([`PART_OF_LABEL`]).
+    pub fn part_of(&self) -> Option<u64> {
+        self.labels.get(PART_OF_LABEL)?.parse().ok()
     }
 
     /// Returns the job as Metronome's clients know it, without the fields of ours.
@@ -393,6 +418,7 @@ impl Job {
         (job.run.devices, job.run.files, job.run.pushed_images) = Default::default();
         (job.run.init_containers, job.run.sidecars) = (Vec::new(), Vec::new());
         job.run.restart = plain_restart;
+        job.queue_priority = 0;
         job.results = None;
         job.checkpoint = None;
         Cow::Owned(job)

@@ -27,9 +27,15 @@ const FRAMEWORK_STOP_AFTER_SECONDS: u32 = 15;
 pub struct RoleSpec {
     /// The name of the role: a part of the DNS names of its instances.
     pub name: Arc<str>,
-    /// The number of instances.
+    /// The number of instances. With `max_instances` it is the minimum, and in the definition of a run the present number.
     #[serde(default = "one")]
     pub instances: u32,
+    /// The number of instances up to which a run takes spare capacity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_instances: Option<u32>,
+    /// Time for which room has to stay free before a run grows into it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grow_after_seconds: Option<u32>,
     /// Whether the run succeeds when the instances of this role have ended with 0. If no role says so, all must.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub completes: bool,
@@ -229,7 +235,8 @@ impl Job {
     /// that if its instances have indexes and start again after a failure: an instance on a machine that is cut off would
     /// run on beside the next one with its index.
     pub fn with_stop_time(mut self) -> Self {
-        let restarts = self.restarts().any(|restart| restart.policy == RestartPolicy::OnFailure);
+        let restarts =
+            self.is_elastic() || self.restarts().any(|restart| restart.policy == RestartPolicy::OnFailure);
         let restart = &mut self.run.restart;
         if !self.roles.is_empty() && restarts {
             let seconds = self.framework.map_or(STOP_AFTER_SECONDS, |_| FRAMEWORK_STOP_AFTER_SECONDS);
@@ -306,7 +313,7 @@ impl Job {
             // Numbers are written without leading zeros.
             let index =
                 index.and_then(|text| text.parse::<u32>().ok().filter(|index| index.to_string() == text));
-            index.is_some_and(|index| index < role.instances)
+            index.is_some_and(|index| index < role.most_instances())
         };
         self.roles.iter().any(has_name)
     }

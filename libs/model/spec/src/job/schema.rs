@@ -133,6 +133,7 @@ pub(super) const JOB: Schema = Schema::Object(&[
     Optional("roles", Schema::List(&ROLE)),
     Optional("framework", Schema::Choice(&Framework::NAMES)),
     Optional("priority", Schema::Priority),
+    Optional("queuePriority", Schema::Priority),
     Optional("array", Schema::Object(ARRAY)),
     Optional("results", Schema::Object(RESULTS)),
     Optional("checkpoint", Schema::Object(CHECKPOINT)),
@@ -152,6 +153,7 @@ const ARRAY: &[SchemaField] = &[
     Optional("lines", Schema::List(&Schema::Text(0))),
     Optional("batch", Schema::Integer(1)),
     Optional("maxParallel", Schema::Integer(1)),
+    Optional("backupTasks", Schema::Flag),
 ];
 
 const RUN: &[SchemaField] = &[
@@ -187,6 +189,8 @@ const RUN: &[SchemaField] = &[
 const ROLE: Schema = Schema::Object(&[
     Required("name", Schema::Pattern(&ROLE_NAME)),
     Optional("instances", Schema::Integer(1)),
+    Optional("maxInstances", Schema::Integer(1)),
+    Optional("growAfterSeconds", Schema::Integer(1)),
     Optional("completes", Schema::Flag),
     Optional("portDefinitions", Schema::List(&PORT)),
     Optional("healthChecks", Schema::List(&HEALTH_CHECK)),

@@ -194,13 +194,14 @@ fn roles(roles: &[RoleSpec], require: &mut Require<'_>) {
     require(all_distinct(roles.iter().map(|role| &role.name)), "/roles", "names of roles must be unique");
     let sum = |count: fn(&RoleSpec) -> u64| roles.iter().map(count).fold(0, u64::saturating_add);
     let message = format!("at most {JOB_INSTANCES_MAX} instances are supported");
-    let instances = sum(|role| role.instances.into());
+    let instances = sum(|role| role.most_instances().into());
     require(instances <= u64::from(JOB_INSTANCES_MAX), "/roles", &message);
     let message = format!("at most {JOB_PORTS_MAX} ports of all instances are supported");
-    let ports = sum(|role| u64::from(role.instances).saturating_mul(role.port_definitions.len() as u64));
+    let ports =
+        sum(|role| u64::from(role.most_instances()).saturating_mul(role.port_definitions.len() as u64));
     require(ports <= JOB_PORTS_MAX, "/roles", &message);
     for (n, role) in roles.iter().take(ROLES_MAX).enumerate() {
-        let last = format!("{}-{}", role.name, role.instances.saturating_sub(1));
+        let last = format!("{}-{}", role.name, role.most_instances().saturating_sub(1));
         let message =
             format!("the name {last} of its last instance has more than {LABEL_BYTES_MAX} characters");
         require(last.len() <= LABEL_BYTES_MAX, &format!("/roles({n})/name"), &message);

@@ -65,8 +65,12 @@ pub struct Policy {
     pub volumes: Option<Vec<String>>,
     /// The machines of Slurm's partitions, as `NAME=MACHINES`. Only `sbatch` and its kin read them.
     pub partitions: Option<Vec<String>>,
-    /// The priorities of Slurm's `--qos`, as `NAME=PRIORITY`, likewise.
+    /// The priorities of Slurm's `--qos`, as `NAME=PRIORITY` or `NAME=queue:PRIORITY`, likewise.
     pub qos: Option<Vec<String>>,
+    /// The `maxRunSeconds` of runs whose jobs have none. Only masters apply it.
+    pub default_run_seconds: Option<u32>,
+    /// The highest `maxRunSeconds`, likewise.
+    pub max_run_seconds: Option<u32>,
 }
 
 base::tagged_fields!(Policy {
@@ -85,6 +89,8 @@ base::tagged_fields!(Policy {
     16 max_results = None;
     17 partitions = None;
     18 qos = None;
+    19 default_run_seconds = None;
+    20 max_run_seconds = None;
 });
 base::serde_as_tagged_fields!(Policy);
 
@@ -224,7 +230,14 @@ impl Policy {
             volumes: list(&self.volumes, &outer.volumes),
             partitions: list(&self.partitions, &outer.partitions),
             qos: list(&self.qos, &outer.qos),
+            default_run_seconds: self.default_run_seconds.or(outer.default_run_seconds),
+            max_run_seconds: self.max_run_seconds.or(outer.max_run_seconds),
         }
+    }
+
+    /// Returns the time limit of a run whose job has `own`.
+    pub fn run_seconds(&self, own: Option<u32>) -> Option<u32> {
+        own.or(self.default_run_seconds).into_iter().chain(self.max_run_seconds).min()
     }
 
     /// Returns what a definition uses and this policy does not allow. Each message says how to allow it.

@@ -141,6 +141,10 @@ pub struct KillTask {
     /// Earlier agents ignore it.
     #[serde(skip)]
     pub reason: Cow<'static, str>,
+    /// One word for the task itself, such as `evicted`, which the agent writes to [`Self::CAUSE_FILE`]. Empty if the task has nothing
+    /// to learn. Since version 12.
+    #[serde(skip)]
+    pub cause: Cow<'static, str>,
 }
 
 tagged_fields!(KillTask {
@@ -148,11 +152,19 @@ tagged_fields!(KillTask {
     2 grace_millis;
     3 notice = None;
     4 reason = Cow::Borrowed("");
+    5 cause = Cow::Borrowed("");
 });
 
 impl KillTask {
+    /// The file in its sandbox in which the task of a run finds the cause, before it gets the first signal.
+    pub const CAUSE_FILE: &str = ".stop-cause";
+    /// The cause of a task that has to make room for other work.
+    pub const EVICTED: &str = "evicted";
+    /// The cause of a task whose machine is drained.
+    pub const DRAINED: &str = "drained";
+
     /// Creates the order to kill a task without notice.
     pub fn new(task: TaskId, grace_millis: u64) -> Self {
-        Self { task, grace_millis, notice: None, reason: Cow::Borrowed("") }
+        Self { task, grace_millis, notice: None, reason: Cow::Borrowed(""), cause: Cow::Borrowed("") }
     }
 }

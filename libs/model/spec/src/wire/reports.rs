@@ -54,6 +54,38 @@ pub struct TaskReport {
     /// Of a batch that has ended: how many indexes succeeded before the one with which it ended, if that is known. Since version 10.
     #[serde(skip)]
     pub passed: Option<u16>,
+    /// Of a run's task that has ended: what it has used, if that was measured. Since version 12.
+    #[serde(skip)]
+    pub used: Option<Box<TotalUse>>,
+}
+
+/// What a task has used from its start to its end, or several tasks together. It is a fixed structure.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TotalUse {
+    /// The most memory that one task had at a time, without cached files.
+    pub peak_bytes: u64,
+    /// The processor time of all processes.
+    pub cpu_millis: u64,
+}
+
+impl TotalUse {
+    /// Adds what another task has used.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            peak_bytes: self.peak_bytes.max(other.peak_bytes),
+            cpu_millis: self.cpu_millis.saturating_add(other.cpu_millis),
+        }
+    }
+
+    /// Combines two measurements of the same task, each of which may have missed something.
+    #[must_use]
+    pub fn at_least(self, other: Self) -> Self {
+        Self {
+            peak_bytes: self.peak_bytes.max(other.peak_bytes),
+            cpu_millis: self.cpu_millis.max(other.cpu_millis),
+        }
+    }
 }
 
 /// The state of one container of a task that has several.
@@ -89,6 +121,7 @@ impl TaskReport {
             containers: Box::default(),
             restarts: None,
             passed: None,
+            used: None,
         }
     }
 }
@@ -110,6 +143,7 @@ tagged_fields!(TaskReport {
     14 containers = Box::default();
     20 restarts = None;
     21 passed = None;
+    22 used = None;
 });
 
 /// How the main process of a task exited.

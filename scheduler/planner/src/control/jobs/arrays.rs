@@ -23,6 +23,7 @@ pub(in crate::control) fn examine(
     let Some(array) = run.info.array.as_ref().filter(|_| !run.is_ending()) else { return };
     actions.is_waiting = array.startable(now) > 0;
     actions.due = actions.due.into_iter().chain(array.next_retry(now)).min();
+    super::spare::examine_slow_indexes(state, run, now, actions);
     let Some(seconds) = run.job.run.max_run_seconds else { return };
     let deadline = |task: &Arc<Task>| {
         let started_at = task.started_at.filter(|_| task.goal == Goal::Running)?;

@@ -18,6 +18,7 @@ use state::{
 };
 
 use super::runs::{RunActions, RunQueue};
+use super::spare::{self, SpareWish};
 use crate::control::machines::failed_agents::AGENTS_MAX;
 use crate::placement::{
     AgentIndex, Demand, DemandKind, FailedAgent, PlacementPolicy, PlacementReason, PlanOptions, Priority,
@@ -50,6 +51,10 @@ pub(in crate::control) fn examine(
     actions.command = is_due.then(|| JobCommand::ContinueGang { run: run.info.id.clone() });
     let delays = gang.delayed.values().copied().chain(run.retry_at).filter(|at| *at > now);
     actions.due = delays.chain(actions.due).min();
+    if run.is_choosing_size() {
+        return examine_before_size(state, run, gang, now, actions);
+    }
+    spare::examine_growth(state, run, now, actions);
     // The places of tasks that are ended for good are free soon. On a lost agent that may take minutes, and only a run that
     // needs all its places has to wait for these tasks.
     let is_given_up = |task: &Arc<Task>| {
@@ -64,9 +69,32 @@ pub(in crate::control) fn examine(
     }
 }
 
-/// Returns the ranks of the instances that need a place.
+/// An elastic run gets its size when all instances of its last start have ended. Only what it lacks of its minimum waits in the queue.
+fn examine_before_size(state: &State, run: &Run, gang: &Gang, now: Timestamp, actions: &mut RunActions) {
+    if !state.only_holds_places(run) || state.missing_instances(run) == 0 {
+        return;
+    }
+    actions.is_waiting = !needed_ranks(state, run, gang).is_empty();
+    if !actions.is_waiting {
+        actions.wish(SpareWish::Start, now);
+    }
+}
+
+/// Returns the ranks of the instances without which a run cannot go on.
+fn needed_ranks(state: &State, run: &Run, gang: &Gang) -> Vec<u32> {
+    let mut ranks = missing_ranks(state, run, gang);
+    if let Some(role) = run.elastic_role().filter(|_| run.is_choosing_size()) {
+        let least = if mutants::is_enabled(Mutant::ShrinkBelowMinimum) { 1 } else { *role.range.start() };
+        let of_other_roles = ranks.partition_point(|rank| *rank < role.first_rank);
+        ranks.truncate(of_other_roles + least.saturating_sub(state.elastic_places(run)) as usize);
+    }
+    ranks
+}
+
+/// Returns the ranks of the instances that have no place.
 fn missing_ranks(state: &State, run: &Run, gang: &Gang) -> Vec<u32> {
-    let mut is_missing: Vec<bool> = gang.instances.iter().map(|instance| !instance.has_succeeded).collect();
+    let instances = gang.instances.iter().take(run.job.instances() as usize);
+    let mut is_missing: Vec<bool> = instances.map(|instance| !instance.has_succeeded).collect();
     let is_there =
         |task: &&Arc<Task>| task.goal == Goal::Running || !mutants::is_enabled(Mutant::SecondInstance);
     let tasks = state.tasks_of_run(&run.info.id).filter(is_there);
@@ -113,15 +141,15 @@ impl WaitingGang {
         self.ranks.len()
     }
 
-    /// Returns the command that takes the places of a plan.
-    pub(in crate::control) fn place(&self, placements: Vec<Placement>) -> JobCommand {
+    /// Gives the places of a plan to the instances.
+    pub(in crate::control) fn place(&self, placements: Vec<Placement>) -> GangPlacement {
         let places = self.ranks.iter().zip(placements).map(|(&rank, placement)| InstancePlace {
             rank,
             agent: placement.agent,
             host_ports: placement.host_ports,
             devices: placement.devices,
         });
-        JobCommand::PlaceGang(GangPlacement { run: self.run.info.id.clone(), places: places.collect() })
+        GangPlacement { run: self.run.info.id.clone(), places: places.collect() }
     }
 
     /// Whether the run gives up its other places since these instances have found none.
@@ -222,7 +250,7 @@ type InstanceWithData = ((Arc<App>, Arc<VolumeClaim>), u32);
 fn demands_of(state: &State, run: &Run, gang: &Gang) -> (Vec<InstanceWithData>, Vec<(TaskDemand, Vec<u32>)>) {
     let (mut with_data, mut demands) = (Vec::new(), Vec::<(TaskDemand, Vec<u32>)>::new());
     let mut last_role = None;
-    for rank in missing_ranks(state, run, gang) {
+    for rank in needed_ranks(state, run, gang) {
         let Some((role, _)) = run.job.role_of(rank) else { continue };
         if last_role.replace(role) != Some(role) {
             let app: Arc<App> = run.job.role_definition(&run.info.id, role).into();

@@ -5,3 +5,5 @@ pub(super) mod gangs;
 pub(super) mod inputs;
 #[doc(hidden)]
 pub mod runs;
+pub mod spare;
+mod temporary;

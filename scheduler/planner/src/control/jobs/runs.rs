@@ -10,11 +10,13 @@ use std::sync::Arc;
 
 use base::ids::{JobId, Owner, RunId};
 use base::time::Timestamp;
-use spec::job::{Job, Schedule, TEMPORARY_LABEL};
+use spec::job::Schedule;
 use spec::primitives::resources::Resources;
 use state::feasibility::Requirements;
-use state::{Event, Goal, JobCommand, JobEntry, MissedStarts, Run, State, StopReason, Task};
+use state::{Event, Goal, JobCommand, KillReason, MissedStarts, Run, State, StopReason, Task};
 
+use super::spare::SpareWish;
+use super::temporary::{SpentJobs, removal_time};
 use crate::control::actions::{AppActions, CommandBuilder};
 use crate::control::apps::app_view::{AppView, ClockJumps};
 use crate::control::{
@@ -25,8 +27,6 @@ use crate::queue::{LineShape, PlacementQueue, QueueArrival};
 
 /// Maximum number of jobs and runs that one pass examines.
 const ITEMS_EXAMINED_MAX: usize = 1_000;
-/// Time for which a temporary job is kept after its last run, so that its result and its output can be read.
-const TEMPORARY_KEPT_MILLIS: u64 = 24 * 60 * 60 * 1000;
 
 /// Maximum number of missed starts that are counted for one outage. The clock may have jumped by years.
 const MISSED_COUNTED_MAX: usize = 1_000;
@@ -49,12 +49,17 @@ pub struct RunQueue {
     /// For each run, those that wait for its start or its end.
     awaiting: BTreeMap<RunId, BTreeSet<RunId>>,
     pub(in crate::control) inputs: crate::control::jobs::inputs::InputCaches,
+    spent: SpentJobs,
     timers: BTreeSet<(Timestamp, JobItem)>,
     timer_of: BTreeMap<JobItem, Timestamp>,
     /// Runs that no agent could take when they were last tried, and why.
     waiting: RunReasons,
     /// Since when runs with roles lack places, as far as this leader knows.
     lacking_since: BTreeMap<RunId, Timestamp>,
+    /// What the runs that this pass has examined would like of spare capacity.
+    pub(in crate::control) wishes: BTreeMap<RunId, SpareWish>,
+    /// Since when elastic runs have found room to grow at every look.
+    pub(in crate::control) free_since: BTreeMap<RunId, Timestamp>,
     /// Number of jobs and runs that have to be examined before the queue is known to have all runs that wait.
     unexamined_count: usize,
 }
@@ -65,6 +70,7 @@ impl RunQueue {
         self.timers.clear();
         self.timer_of.clear();
         self.awaiting.clear();
+        self.spent = SpentJobs::default();
         let jobs = state.jobs.keys().cloned().map(JobItem::Job);
         let runs = state.runs.keys().cloned().map(JobItem::Run);
         jobs.chain(runs).for_each(|item| self.examine(item));
@@ -72,6 +78,7 @@ impl RunQueue {
         let waiting = std::mem::take(&mut self.waiting);
         self.waiting = waiting.into_iter().filter(|(run, _)| state.runs.contains_key(run)).collect();
         self.lacking_since.retain(|run, _| state.runs.contains_key(run));
+        self.free_since.clear();
     }
 
     /// Whether all runs were examined since the election. Until then the first in the queue may be missing from it.
@@ -93,6 +100,16 @@ impl RunQueue {
     fn end_wait(&mut self, run: &RunId) {
         self.waiting.remove(run);
         self.lacking_since.remove(run);
+        self.free_since.remove(run);
+    }
+
+    /// Records what a run would like of spare capacity now.
+    fn set_wish(&mut self, run: &RunId, wish: Option<SpareWish>) {
+        if let Some(wish) = wish {
+            self.wishes.insert(run.clone(), wish);
+        } else if self.waiting.get(run).is_some_and(|reason| reason.is_about_spare_capacity()) {
+            self.end_wait(run);
+        }
     }
 
     /// Records why a run waits for an agent.
@@ -211,6 +228,8 @@ pub(in crate::control) struct RunActions {
     pub(in crate::control) is_waiting: bool,
     /// Why the run waits although there may be agents.
     pub(in crate::control) wait: Option<Arc<PlacementReason>>,
+    /// What it would like of spare capacity.
+    pub(super) wish: Option<SpareWish>,
     /// Whether a limit of its group keeps the run from its start, and not the agents.
     is_over_limit: bool,
     /// Time at which it needs action even if nothing changes.
@@ -253,7 +272,13 @@ pub(in crate::control) fn examine_due(
         }
         let Some(item) = queue.take_due(now) else { break };
         let actions = match &item {
-            JobItem::Job(id) => examine_job(state, id, now),
+            JobItem::Job(id) => {
+                queue.spent.update(state, id);
+                if let Some(oldest) = queue.spent.take_surplus(state) {
+                    builder.jobs.push(JobCommand::Remove { job: oldest, stops_runs: false });
+                }
+                examine_job(state, id, now)
+            }
             JobItem::Run(id) => match state.runs.get(id) {
                 Some(run) => examiner.examine(run),
                 None => RunActions::default(),
@@ -272,6 +297,7 @@ pub(in crate::control) fn examine_due(
                 Some(run) => join_queue(state, waiting, run),
                 None => waiting.leave(&id.clone().into()),
             }
+            queue.set_wish(id, actions.wish);
             match actions.wait.as_deref() {
                 Some(PlacementReason::AfterRun(_)) => queue.followers.insert(id.clone()),
                 _ => queue.followers.remove(id),
@@ -291,20 +317,6 @@ pub(in crate::control) fn examine_due(
         let confirm = is_proposed.then(|| now.plus_millis(RECHECK_MILLIS));
         queue.set_timer(item, due.into_iter().chain(confirm).min());
     }
-}
-
-/// Returns when a temporary job is removed; `None` if it is not temporary or is still in use: by a schedule, a run, or a
-/// job that depends on it.
-fn removal_time(state: &State, entry: &JobEntry) -> Option<Timestamp> {
-    let Job { id, labels, .. } = &*entry.job;
-    let has_label = labels.get(TEMPORARY_LABEL).is_some_and(|value| value == "true");
-    let is_temporary = has_label && entry.job.active_schedule().is_none();
-    let is_idle = || state.runs_of(id).next().is_none() && !state.dependents.contains_key(id);
-    let last_use = || entry.ended_runs().first().map_or(entry.last_start, |run| run.ended_at);
-    // Its results would go with it.
-    let expiries = || state.saved_of_job(id).filter_map(|(_, record, _)| state.expiry_of_saved(record));
-    (is_temporary && is_idle())
-        .then(|| expiries().fold(last_use().plus_millis(TEMPORARY_KEPT_MILLIS), Ord::max))
 }
 
 /// Starts the latest run that the schedule has planned and that may still begin. Removes a temporary job.
@@ -350,12 +362,18 @@ fn missed_starts(schedule: &Schedule, after: Timestamp, until: Timestamp) -> Opt
 fn moves_at_once(run: &Run, view: &AppView<'_>) -> bool {
     let may_be_requeued = run.job.checkpoint.is_some()
         && run.info.array.is_none()
+        && !run.job.is_elastic()
         && run.job.run.restart.requeue_interrupted != Some(false)
         && !run.is_ending()
         && view.state.feature_level().since_0_7();
-    let is_drained =
-        |task: &&Arc<Task>| task.is_migrating && task.goal == Goal::Running && view.can_end(task);
-    may_be_requeued && view.unsettled.iter().any(is_drained)
+    may_be_requeued && drained_task(view).is_some()
+}
+
+fn drained_task<'a>(view: &AppView<'a>) -> Option<&'a Arc<Task>> {
+    view.unsettled
+        .iter()
+        .copied()
+        .find(|task| task.is_migrating && task.goal == Goal::Running && view.can_end(task))
 }
 
 fn examine_run(
@@ -399,7 +417,11 @@ fn examine_run(
         failing_tasks::handle_unreachable(&view, &mut of_tasks);
         failing_tasks::replace_overdue(&view, &mut of_tasks);
         failing_tasks::replace_unhealthy(&view, &mut of_tasks);
-        migrate::end_overdue(&view, &mut of_tasks);
+        match drained_task(&view).filter(|_| run.job.is_elastic()) {
+            // It restarts, and goes on without that place if it finds no other.
+            Some(task) => of_tasks.restart.push((task.id.clone(), KillReason::Drained)),
+            None => migrate::end_overdue(&view, &mut of_tasks),
+        }
         let mut actions = RunActions { of_tasks, due: too_long, ..RunActions::default() };
         run.gang.iter().for_each(|gang| gangs::examine(state, run, gang, now, &mut actions));
         arrays::examine(state, run, clock_jumps, now, &mut actions);

@@ -5,4 +5,5 @@ pub(super) mod failing_tasks;
 pub mod kill_selection;
 pub(super) mod lost_places;
 pub(super) mod place_tasks;
+mod spare_turns;
 pub(super) mod turns;

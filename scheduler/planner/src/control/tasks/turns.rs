@@ -10,9 +10,11 @@ use spec::wire::TaskState;
 use state::{JobCommand, Placement, Run, RunPlacement, State};
 
 use super::place_tasks;
+use super::spare_turns::{SpareRequest, SpareTurns};
 use crate::control::actions::{CommandBuilder, PatternBudget};
 use crate::control::jobs::gangs::{self, WaitingGang};
 use crate::control::jobs::runs::{self, RunQueue};
+use crate::control::jobs::spare::SpareWish;
 use crate::control::leader_memory::LeaderMemory;
 use crate::control::machines::failed_agents::AGENTS_MAX;
 use crate::placement::{
@@ -44,12 +46,22 @@ pub(in crate::control) fn take_turns(
     let mut kept = memory.lost_places.kept_ports(state, builder.demands());
     let mut kept_shares = KeptShares::new();
     // While tasks wait for their launch delays, most passes place nothing, and resources are kept for up to a thousand tasks.
-    if !apps.is_empty() || memory.waiting.has_runs() {
+    let wishes = std::mem::take(&mut memory.runs.wishes);
+    let has_spare_demands = !wishes.is_empty();
+    if !apps.is_empty() || memory.waiting.has_runs() || has_spare_demands {
         kept.append(&mut memory.kept_resources(state, options.now));
         kept_shares = memory.lost_places.kept_shares(state);
     }
     let (takes_runs, is_sweep_near) = (memory.runs.knows_all(), memory.queue.has_freed_resources());
-    let settings = PassSettings { options, kept, kept_shares, takes_runs, is_sweep_near, evicts_from };
+    let settings = PassSettings {
+        options,
+        kept,
+        kept_shares,
+        takes_runs,
+        is_sweep_near,
+        has_spare_demands,
+        evicts_from,
+    };
     let mut pass = QueuePass::begin(state, &mut memory.waiting, &mut memory.index, settings);
     let mut of_runs = RunTurns::new(state, &mut memory.runs, options);
     let mut of_apps = Vec::new();
@@ -77,6 +89,12 @@ pub(in crate::control) fn take_turns(
             },
         }
     }
+
+    let mut requests = std::mem::take(&mut of_runs.starting);
+    requests.extend(wishes.into_iter().map(|(run, wish)| SpareRequest { run, wish, places: Vec::new() }));
+    let of_spare = SpareTurns { state, runs: of_runs.runs, pass: &mut pass, now: options.now }.take(requests);
+    of_runs.of_gangs.extend(of_spare);
+
     let (evictions, placements) = pass.finish();
     let leaves_resources = of_runs.leaves_resources;
     let jobs = of_runs.into_commands();
@@ -106,6 +124,8 @@ struct RunTurns<'a> {
     arrays: BTreeMap<RunId, ArrayDemand>,
     /// The commands for runs with roles.
     of_gangs: Vec<JobCommand>,
+    /// The elastic runs that have got their minimum, and go on to spare capacity.
+    starting: Vec<SpareRequest>,
     instances_count: usize,
     /// The instances that have found no place.
     unplaced: Vec<WaitingGang>,
@@ -123,6 +143,7 @@ impl<'a> RunTurns<'a> {
             placements: Vec::new(),
             arrays: BTreeMap::new(),
             of_gangs: Vec::new(),
+            starting: Vec::new(),
             instances_count: 0,
             unplaced: Vec::new(),
             leaves_resources: false,
@@ -220,7 +241,16 @@ impl<'a> RunTurns<'a> {
             let mut result = pass.place(turn, demand, runs::limit_millis(run), &failed);
             if !result.placements.is_empty() {
                 self.runs.confirm(id, now);
-                self.of_gangs.push(part.place(std::mem::take(&mut result.placements)));
+                let placement = part.place(std::mem::take(&mut result.placements));
+                if run.is_choosing_size() {
+                    self.starting.push(SpareRequest {
+                        run: id.clone(),
+                        wish: SpareWish::Start,
+                        places: placement.places,
+                    });
+                } else {
+                    self.of_gangs.push(JobCommand::PlaceGang(placement));
+                }
             }
             if result.is_complete() {
                 continue;
@@ -257,7 +287,10 @@ impl<'a> RunTurns<'a> {
     /// places that they have lost.
     fn into_commands(self) -> Vec<JobCommand> {
         // The run that would be ended may have found its places in this pass.
-        let has_placed = self.of_gangs.iter().any(|command| matches!(command, JobCommand::PlaceGang(_)));
+        let has_placed = self
+            .of_gangs
+            .iter()
+            .any(|command| matches!(command, JobCommand::PlaceGang(_) | JobCommand::SizeGang(_)));
         let unplaced = if has_placed { &[] } else { &self.unplaced[..] };
         let stop = gangs::resolve_deadlock(self.state, self.runs, unplaced, self.options);
         let place = (!self.placements.is_empty()).then_some(JobCommand::Place(self.placements));

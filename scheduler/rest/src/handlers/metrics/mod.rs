@@ -219,6 +219,7 @@ fn add_apps(samples: &mut Samples, state: &State, counts: &StateCounts) {
     samples.gauge("gantry_queue_apps", f64::from(counts.queued_apps));
     samples.gauge("gantry_queue_instances", counts.queued as f64);
     samples.gauge("gantry_scheduled_jobs_failing", counts.failing_jobs as f64);
+    samples.gauge("gantry_run_records", state.history.count() as f64);
     let skipping = state.jobs.iter().filter_map(|(id, entry)| Some((id, unresolved_skips(state, entry)?)));
     for (id, skipped) in skipping.take(METRICS_APPS_MAX) {
         // Prometheus uses the label `job` itself.

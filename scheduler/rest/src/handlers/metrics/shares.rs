@@ -124,6 +124,21 @@ impl ShareMetrics {
         for (cause, count) in EvictionCause::ALL.into_iter().zip(counters.evictions) {
             samples.counter_with("gantry_evictions_total", &[("cause", cause.name())], count as f64);
         }
+        for (direction, count) in [("grow", counters.growths), ("shrink", counters.shrinkings)] {
+            samples.counter_with("gantry_run_resizes_total", &[("direction", direction)], count as f64);
+        }
+        let elastic = Vec::from_iter(state.runs.values().filter(|run| run.job.is_elastic()));
+        let placed: u32 = elastic.iter().map(|run| state.elastic_places(run)).sum();
+        let most: u32 = elastic
+            .iter()
+            .filter_map(|run| run.job.elastic_role())
+            .map(spec::job::RoleSpec::most_instances)
+            .sum();
+        for (kind, count) in [("placed", placed), ("maximum", most)] {
+            samples.gauge_with("gantry_elastic_instances", &[("kind", kind)], count.into());
+        }
+        samples.counter("gantry_backup_tasks_total", counters.backup_tasks);
+        samples.counter("gantry_backup_task_wins_total", counters.backup_wins);
         let seconds = counters.run_wait_millis as f64 / 1000.0;
         let counts = counters.run_waits.into_iter().scan(0, |total, count| {
             *total += count;

@@ -7,9 +7,13 @@ use crate::handlers::accounting;
 pub(super) static ROUTES: &[Route] = &[
     Route::new(Jobs, "/v1/runs", VISIBLE, &[
         read(Barrier, Measured, "Lists the active runs of all jobs, the oldest first.",
-            |call| Box::pin(async move { Ok(accounting::runs(call.api, call.request)) }))
+            |call| Box::pin(async move { accounting::runs(call.api, call.request) }))
             .returns::<Vec<api::RunSummary>>().query(&[
-                Field("ended", Flag, "Also those that have ended and are kept."),
+                Field("ended", Flag, "Also those that have ended and that their jobs keep."),
+                Field("since", Text, "Also all that have ended since this time, such as `2030-01-31T08:00:00Z`. The history has about a month of them."),
+                Field("job", Text, "Only those of the job with this id."),
+                Field("description", Text, "Only those of jobs with this description."),
+                Field("waits", Flag, "Add why each one waits."),
                 Field("numbers", Text, "Only those that have one of these numbers, such as `7,12`, or an index with it."),
                 Field("submitter", Text, "Only those of the token with this name."),
                 STALE,

@@ -468,7 +468,7 @@ pub(super) static ROUTES: &[Route] = &[
             |call| Box::pin(async move { crate::handlers::results::list(call.api, call.id, call.item) }))
             .query(&[STALE]).returns::<api::RunResults>(),
         change("DELETE", Barrier, Measured, &[], "Deletes them, if the run has ended.",
-            |call| Box::pin(crate::handlers::results::delete(call.api, call.id, call.item))).with_status(204),
+            |call| Box::pin(crate::handlers::results::delete(call.api, call.request, call.id, call.item))).with_status(204),
     ]),
     Route::new(Jobs, "/v1/jobs/{jobId}/results", OF_JOB, &[
         read(Barrier, Measured, "Shows the space for the results and checkpoints of a job, which need not exist.",

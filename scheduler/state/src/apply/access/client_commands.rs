@@ -205,18 +205,39 @@ impl ApplyContext<'_> {
     pub(in crate::apply) fn check_job(&self, job: &Job) -> Result<(), RefusalReason> {
         let before = self.state.jobs.get(&job.id).map(|entry| &entry.job);
         let is_same = |before: &Job| before.run == job.run && before.roles == job.roles;
-        if before.is_some_and(|before| is_same(before) && job.priority <= before.priority) {
+        let is_no_higher =
+            |before: &Job| job.priority <= before.priority && job.queue_priority <= before.queue_priority;
+        if before.is_some_and(|before| is_same(before) && is_no_higher(before)) {
             return Ok(());
         }
         let path = job.id.path();
         let definitions = definitions_of(job).into_iter();
         let mut found: Vec<Violation> =
             definitions.flat_map(|definition| self.state.violations(&definition, &path)).collect();
+        found.extend(job_violations(job, &self.state.policy_of_job(&job.id)));
         let before = before.map(|before| self.state.use_of_job(before, None)).unwrap_or_default();
         let change = (path.as_str(), self.state.use_of_job(job, None), before);
         found.extend(self.state.exceeded_limits(&[change], None).into_iter().map(|(_, violation)| violation));
         refuse(found)
     }
+}
+
+/// Returns what a policy forbids of the fields that only jobs have.
+fn job_violations(job: &Job, policy: &Policy) -> Vec<Violation> {
+    let mut found = Vec::new();
+    if let Some(max) = policy.max_run_seconds
+        && job.run.max_run_seconds > Some(max)
+    {
+        let message = format!("the policy of its group lets a run take at most {max} seconds (`--max-time`)");
+        found.push(Violation::new("/run/maxRunSeconds", message));
+    }
+    if let Some(max) = policy.max_priority
+        && job.queue_priority > max.max(0)
+    {
+        let message = format!("the policy of its group allows no priority above {max} (`--max-priority`)");
+        found.push(Violation::new("/queuePriority", message));
+    }
+    found
 }
 
 fn refuse(found: Vec<Violation>) -> Result<(), RefusalReason> {
@@ -251,7 +272,7 @@ fn use_of_run(job: &Job) -> Use {
             true => role.run(run).resources(),
             false => Resources::from_document(cpus, mem, disk, gpus),
         };
-        use_of_instances(role.instances, &with_volumes(each, volumes))
+        use_of_instances(role.most_instances(), &with_volumes(each, volumes))
     }))
 }
 
@@ -333,11 +354,17 @@ impl State {
             max_results: None,
             partitions: None,
             qos: None,
+            default_run_seconds: None,
+            max_run_seconds: None,
             route_ports: None,
             reachable_from: None,
             volumes: None,
             ..self.whole_policy_of(app)
         }
+    }
+
+    pub(in crate::apply) fn policy_of_job(&self, job: &base::ids::JobId) -> Policy {
+        GroupId::parse(&job.path()).map(|group| self.access.policy_in(&group)).unwrap_or_default()
     }
 
     pub(crate) fn whole_policy_of(&self, app: &AppId) -> Policy {

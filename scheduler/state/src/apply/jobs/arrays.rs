@@ -3,34 +3,45 @@
 
 use std::sync::Arc;
 
-use base::ids::{JobId, RunId, TaskId};
+use base::ids::{RunId, TaskId};
 use base::time::Timestamp;
-use spec::job::index_name;
+use spec::job::{Job, index_name};
 use spec::wire::TaskState;
 
 use crate::apply::ApplyContext;
 use crate::apply::tasks::task_endings::Ending;
 use crate::model::jobs::array::IndexEnd;
 use crate::model::jobs::job::DROPPED_MAX;
-use crate::model::{ArrayProgress, Attempt, Event, Goal, IndexAttempts, JobRefusal, KillReason, Run, Task};
+use crate::model::{
+    ArrayProgress, Attempt, EndedRun, Event, Goal, IndexAttempts, JobRefusal, KillReason, Run, RunRequest,
+    Submitter, Task,
+};
 
 impl ApplyContext<'_> {
-    /// Returns the indexes for a run of a job that repeats what its last run has not completed.
-    pub(in crate::apply) fn unfinished_indexes(&self, id: &JobId) -> Result<ArrayProgress, JobRefusal> {
+    /// Returns the indexes for a run of a job that repeats what the last run of `client` has not completed. For somebody who has
+    /// no run of the job, that is its last run.
+    pub(in crate::apply) fn unfinished_indexes(
+        &self,
+        request: &RunRequest,
+        client: &Submitter,
+    ) -> Result<ArrayProgress, JobRefusal> {
+        let id = &request.job;
         let entry = self.state.job(id).ok_or_else(|| JobRefusal::NoJob(id.clone()))?;
         if self.state.runs_of(id).next().is_some() {
             return Err(JobRefusal::ArrayActive);
         }
-        let last = entry.ended_runs().first().and_then(|run| run.info.array.clone());
-        let (Some(array), Some(last)) = (&entry.job.array, last.filter(|last| !last.is_complete())) else {
-            return Err(JobRefusal::NoFailedIndexes);
-        };
-        let mut progress = ArrayProgress::of(array);
-        if progress.indexes != last.indexes {
-            return Err(JobRefusal::OtherIndexes);
+
+        // The results of the two runs would count as one. An operator may fix a job for its user.
+        if request.definition.is_none()
+            && let Some(colleague) = self.state.job_replaced_by(id, client)
+            && !self.state.may_change_run(client, colleague)
+        {
+            return Err(JobRefusal::Replaced { by: colleague.name.clone() });
         }
-        progress.skip_successes_of(&last);
-        Ok(progress)
+
+        let ended = entry.ended_runs();
+        let own = ended.iter().find(|run| !self.state.is_colleagues(&run.info.submitter, client));
+        indexes_left_by(own.or(ended.first()).copied(), request.definition.as_ref().unwrap_or(&entry.job))
     }
 
     /// Ends tasks that have run for longer than `maxRunSeconds`. Their indexes fail.
@@ -51,8 +62,13 @@ impl ApplyContext<'_> {
 
     /// Records the end of an array's task, which was removed from the state. `is_dropped`: the task is not to blame for it.
     pub(in crate::apply) fn end_index(&mut self, id: &RunId, task: &Task, ending: &Ending, is_dropped: bool) {
+        let with_backups = self.state.runs.get(id).filter(|run| run.job.has_backup_tasks()).cloned();
+        if with_backups.is_some_and(|run| !self.settle_race(&run, task, ending)) {
+            return self.end_array_if_over(id);
+        }
+
         let (now, mut attempt) = (self.state.now, Attempt::clone(&self.attempt_of(task, ending)));
-        let run = self.change_run(id, |run| {
+        self.change_run(id, |run| {
             attempt.rank = run.info.position_of(&task.id);
             // Any index of the batch may be the cause, so none fails for it. The first one is repeated by itself.
             let is_cause_unknown = ending.passed.is_none() && !run.info.followers_of(&task.id).is_empty();
@@ -85,14 +101,33 @@ impl ApplyContext<'_> {
                 Arc::make_mut(array).end(position, end);
             }
         });
-        let Some(run) = run else { return };
-        let is_over =
-            |array: &ArrayProgress| array.running.is_empty() && (run.stop.is_some() || array.pending() == 0);
-        match run.info.array.as_deref().is_some_and(is_over) {
-            true => self.end_run(&run),
-            false => self.emit(Event::RunChanged { run }),
+        self.end_array_if_over(id);
+    }
+
+    /// Ends an array that has nothing left to do, or else reports its change.
+    pub(super) fn end_array_if_over(&mut self, id: &RunId) {
+        let Some(run) = self.state.runs.get(id).cloned() else { return };
+        let has_work = run.stop.is_none() && run.info.array.as_ref().is_none_or(|array| array.pending() > 0);
+        if has_work || self.state.tasks_of_run(id).next().is_some() {
+            self.emit(Event::RunChanged { run });
+        } else {
+            self.end_run(&run);
         }
     }
+}
+
+/// Returns the indexes of a job that an ended run has not completed.
+pub(super) fn indexes_left_by(ended: Option<&Arc<EndedRun>>, job: &Job) -> Result<ArrayProgress, JobRefusal> {
+    let last = ended.and_then(|run| run.info.array.as_ref()).filter(|last| !last.is_complete());
+    let (Some(array), Some(last)) = (&job.array, last) else {
+        return Err(JobRefusal::NoFailedIndexes);
+    };
+    let mut progress = ArrayProgress::of(array);
+    if progress.indexes != last.indexes {
+        return Err(JobRefusal::OtherIndexes);
+    }
+    progress.skip_successes_of(last);
+    Ok(progress)
 }
 
 /// Applies the restart policy to one index.

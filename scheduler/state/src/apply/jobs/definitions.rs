@@ -15,7 +15,7 @@ use crate::apply::ApplyContext;
 use crate::limits::DEPENDENCIES_FOLLOWED_MAX;
 use crate::model::{
     DependencyProgress, EndedRuns, Event, GroupRefusal, JobCommand, JobEntry, JobRefusal, Outcome,
-    RefusalReason, RunRequest, SkippedStarts, State, StopReason,
+    RefusalReason, RunRequest, SkippedStarts, State, StopReason, Submitter,
 };
 
 /// Returns what determines when a job is due, if it has a schedule that is enabled.
@@ -52,6 +52,10 @@ impl ApplyContext<'_> {
                 return Ok(Outcome::RunStarted { id: self.start_run(&RunRequest::of(job))? });
             }
             JobCommand::StartWith(request) => {
+                if let Some(job) = &request.definition {
+                    self.check_job(job)?;
+                    self.find_trees(&job.id.path(), job.trees())?;
+                }
                 return Ok(Outcome::RunStarted { id: self.start_run(&request)? });
             }
             JobCommand::Start { job, planned_for: Some(planned_for) } => {
@@ -63,6 +67,9 @@ impl ApplyContext<'_> {
             }
             JobCommand::Place(placements) => self.place_runs(&placements),
             JobCommand::PlaceGang(placement) => self.place_gang(&placement),
+            JobCommand::SizeGang(placement) => self.size_gang(&placement),
+            JobCommand::GrowGang(placement) => self.grow_gang(&placement),
+            JobCommand::PlaceBackupTask { slow, placement } => self.place_backup_task(&slow, &placement),
             JobCommand::ContinueGang { run } => self.continue_gang(&run),
             JobCommand::ReviewAwaited { run } => self.review_awaited(&run)?,
             JobCommand::EvictGang { run } => self.evict_gang(&run),
@@ -99,6 +106,7 @@ impl ApplyContext<'_> {
             failures: EndedRuns::default(),
             skipped: SkippedStarts::default(),
             saved_by: self.state.submitter_for(self.requester.as_ref()),
+            changed_at: Timestamp::default(),
         });
         Ok(())
     }
@@ -112,8 +120,43 @@ impl ApplyContext<'_> {
         self.check_dependencies_exist(&job)?;
         self.check_no_new_cycle(&job, &entry.job)?;
         let saved_by = self.state.submitter_for(self.requester.as_ref());
-        self.replace_job(&JobEntry { saved_by, ..JobEntry::clone(&entry) }, job);
+        if job.priority != entry.job.priority {
+            self.pass_on_priority(&entry, &saved_by);
+        }
+
+        let is_recorded =
+            self.state.feature_level().since_0_7() && !mutants::is_enabled(Mutant::MissJobChange);
+        let changed_at = if is_recorded && job != entry.job { self.state.now } else { entry.changed_at };
+        self.replace_job(&JobEntry { saved_by, changed_at, ..JobEntry::clone(&entry) }, job);
         Ok(())
+    }
+
+    /// Lets the active runs of a job follow a change of its priority, except those of the client's colleagues.
+    fn pass_on_priority(&mut self, before: &JobEntry, client: &Submitter) {
+        for run in Vec::from_iter(self.state.runs_of(&before.job.id).cloned()) {
+            let follows = self.state.may_change_run(&run.info.submitter, client);
+            let own = (!follows).then(|| self.state.priority_of_run(&run));
+            if own != run.info.own_priority
+                && let Some(run) = self.change_run(&run.info.id, |run| run.info.own_priority = own)
+            {
+                self.emit(Event::RunChanged { run });
+            }
+        }
+    }
+
+    /// Refuses to remove a job if that would delete the checkpoint of the client's colleague.
+    fn check_checkpoints_are_own(&self, job: &JobId) -> Result<(), JobRefusal> {
+        let client = self.state.submitter_for(self.requester.as_ref());
+        let with_checkpoints = self.state.runs_with_checkpoints(job);
+        let mut runs = with_checkpoints.iter().filter_map(|run| self.state.run_info(run));
+        match runs.find(|run| !self.state.may_change_run(&run.submitter, &client)) {
+            Some(run) => Err(JobRefusal::ColleaguesRun {
+                run: run.id.clone(),
+                owner: run.submitter.name.clone(),
+                action: "remove its job",
+            }),
+            None => Ok(()),
+        }
     }
 
     fn add_schedule(&mut self, id: &JobId, schedule: Schedule) -> Result<(), JobRefusal> {
@@ -162,6 +205,7 @@ impl ApplyContext<'_> {
         if !runs.is_empty() && !stops_runs {
             return Err(JobRefusal::ActiveRuns);
         }
+        self.check_checkpoints_are_own(id)?;
         // The job is removed before its runs end, since the end of a run starts a job again that depends on others.
         if let Some(entry) = self.state.jobs.remove(id) {
             self.state.forget_dependencies(&entry.job);
@@ -210,10 +254,9 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         // The number of instances is limited, and that of the jobs below this one is not.
-        let names = job
-            .roles
-            .iter()
-            .flat_map(|role| (0..role.instances).map(move |index| format!("{prefix}{}-{index}", role.name)));
+        let names = job.roles.iter().flat_map(|role| {
+            (0..role.most_instances()).map(move |index| format!("{prefix}{}-{index}", role.name))
+        });
         let others = names.filter_map(|name| self.state.jobs.get(name.as_str()));
         let first = others.map(|other| &other.job.id).min();
         first.map_or(Ok(()), |other| Err(taken(other, &job.id)))

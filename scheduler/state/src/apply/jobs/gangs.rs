@@ -29,7 +29,7 @@ type RoleTerms = (Arc<App>, Requirements);
 /// Whether the policy for a task of this run lets it start again.
 fn may_restart(run: &Run, task: &Task) -> bool {
     let rank = task.identity.as_ref().map_or(0, |identity| identity.rank);
-    run.job.restart_of(rank).policy == RestartPolicy::OnFailure
+    run.job.restart_of(rank).policy == RestartPolicy::OnFailure || run.job.is_elastic()
 }
 
 impl ApplyContext<'_> {
@@ -37,10 +37,19 @@ impl ApplyContext<'_> {
     pub(in crate::apply) fn place_gang(&mut self, placement: &GangPlacement) {
         let GangPlacement { run: id, places } = placement;
         let Some(run) = self.state.runs.get(id).cloned() else { return };
-        let tasks = match self.take_places(&run, places) {
-            Ok(tasks) => tasks,
-            Err(reason) => return self.emit(Event::PlacementDropped { owner: id.clone().into(), reason }),
-        };
+        match self.take_places(&run, places) {
+            Ok(tasks) => self.announce_places(&run, places, tasks),
+            Err(reason) => self.drop_places(id, reason),
+        }
+    }
+
+    pub(super) fn drop_places(&mut self, id: &RunId, reason: Option<Reason>) {
+        self.emit(Event::PlacementDropped { owner: id.clone().into(), reason });
+    }
+
+    /// Counts the tasks that a run has just got, and starts those that may.
+    pub(super) fn announce_places(&mut self, run: &Run, places: &[InstancePlace], tasks: Vec<Arc<Task>>) {
+        let id = &run.info.id;
         if run.gang.as_ref().is_some_and(|gang| gang.instance(0).tasks == 0) && !tasks.is_empty() {
             self.state.count_run_wait(run.info.created_at);
         }
@@ -55,7 +64,11 @@ impl ApplyContext<'_> {
 
     /// Creates a task for each of these places. If one cannot be had, none is left, and the reason is returned: `None` if
     /// the run does not want these places.
-    fn take_places(&mut self, run: &Run, places: &[InstancePlace]) -> Result<Vec<Arc<Task>>, Option<Reason>> {
+    pub(super) fn take_places(
+        &mut self,
+        run: &Run,
+        places: &[InstancePlace],
+    ) -> Result<Vec<Arc<Task>>, Option<Reason>> {
         let has_all = !run.needs_all_places() || places.len() == self.state.missing_instances(run) as usize;
         let is_mutant =
             mutants::is_enabled(Mutant::PartialGang) || mutants::is_enabled(Mutant::SecondInstance);
@@ -75,7 +88,8 @@ impl ApplyContext<'_> {
                     (definition.into(), requirements)
                 });
                 // An instance that keeps its place is not checked, so that a lowered maximum stops nothing.
-                if !self.state.is_under_maximum(|| run.info.id.clone().into(), &terms.0) {
+                let is_unchecked = run.job.is_elastic() && mutants::is_enabled(Mutant::GrowOverQuota);
+                if !is_unchecked && !self.state.is_under_maximum(|| run.info.id.clone().into(), &terms.0) {
                     return Err(None);
                 }
                 self.take_place(run, place, terms)
@@ -137,10 +151,7 @@ impl ApplyContext<'_> {
     /// Keeps the place of a task that has ended so that its instance can start again: another task gets it, and waits.
     fn keep_place(&mut self, id: &RunId, rank: u32, ended: &Task) {
         let Some(run) = self.state.runs.get(id).cloned() else { return };
-        let (agent, host_ports) = (ended.agent.clone(), ended.host_ports.to_vec());
-        // Without one of its devices the instance needs another place.
-        let devices = self.state.agents.get(&agent).and_then(|agent| agent.device_positions(&ended.devices));
-        let place = devices.map(|devices| InstancePlace { rank, agent, host_ports, devices });
+        let place = self.place_of(ended, rank);
         let terms = (ended.app.clone(), self.state.requirements_of_instance(&ended.app));
         match place.ok_or(None).and_then(|place| self.take_place(&run, &place, &terms)) {
             Ok(task) => {
@@ -150,6 +161,12 @@ impl ApplyContext<'_> {
             }
             Err(_) => self.emit(Event::RunChanged { run }),
         }
+    }
+
+    /// Returns the place of a task for the instance with this rank; `None` if one of its devices is gone.
+    pub(super) fn place_of(&self, task: &Task, rank: u32) -> Option<InstancePlace> {
+        let devices = self.state.agents.get(&task.agent)?.device_positions(&task.devices)?;
+        Some(InstancePlace { rank, agent: task.agent.clone(), host_ports: task.host_ports.to_vec(), devices })
     }
 
     /// Starts the instances whose start was delayed until now.
@@ -165,6 +182,7 @@ impl ApplyContext<'_> {
     pub(in crate::apply) fn start_roles(&mut self, id: &RunId) {
         let next = |state: &State| state.role_to_start(state.runs.get(id)?, state.now);
         while let Some(role) = next(self.state) {
+            self.note_size(id, true);
             let run = self.change_run(id, |run| {
                 run.retry_at = None;
                 run.gang.iter_mut().for_each(|gang| gang.started_roles += 1);
@@ -213,7 +231,21 @@ impl ApplyContext<'_> {
         ending: &Ending,
     ) {
         let Some(run) = self.state.runs.get(id).cloned() else { return };
-        let rank = identity.rank;
+        if run.job.is_elastic() && ending.state == TaskState::Gone && !task.waits_to_start {
+            self.excuse_failure(id);
+        }
+        self.follow_instance_end(run, identity, task, ending);
+        self.review_elastic(id);
+    }
+
+    fn follow_instance_end(
+        &mut self,
+        run: Arc<Run>,
+        identity: &InstanceIdentity,
+        task: &Task,
+        ending: &Ending,
+    ) {
+        let (id, rank) = (&run.info.id.clone(), identity.rank);
         let is_repeated = run.gang.as_ref().is_some_and(|gang| identity.attempt < gang.attempt(rank));
         if task.waits_to_start || is_repeated && !run.is_ending() {
             // It has not run, or was only ended to run again.
@@ -243,8 +275,12 @@ impl ApplyContext<'_> {
         } else if is_placed_anew {
             // The others have not seen it, and go on.
             changed.into_iter().for_each(|run| self.emit(Event::RunChanged { run }));
+        } else if run.job.is_elastic() && ending.state == TaskState::Gone {
+            self.restart_for_size(id);
         } else if Self::is_ended_by_agent(&run, task, ending) {
             self.restart_instance(id, rank);
+        } else if ending.state != TaskState::Finished && run.job.is_elastic() {
+            self.open_failure(id, attempt);
         } else if ending.state != TaskState::Finished {
             self.fail_instance(id, attempt);
         } else if self.change_run(id, |run| run.record_success(rank)).is_some_and(|run| run.is_ending()) {
@@ -283,7 +319,7 @@ impl ApplyContext<'_> {
     /// Restarts the instance that has failed, and all others unless the scope is that instance.
     fn fail_instance(&mut self, id: &RunId, failure: Arc<Attempt>) {
         let (now, rank) = (self.state.now, failure.rank);
-        let run_millis = failure.started_at.map_or(0, |at| failure.ended_at.millis_since(at));
+        let run_millis = failure.run_millis();
         let mut restart_at = None;
         let run = self.change_run(id, |run| {
             run.info.failure = Some(failure);
@@ -303,6 +339,9 @@ impl ApplyContext<'_> {
         let keeps_places = goal == Goal::Restarting;
         let tasks = self.state.tasks_of_run(id).filter(|task| !(keeps_places && task.waits_to_start));
         let tasks: Vec<TaskId> = tasks.map(|task| task.id.clone()).collect();
+        if !keeps_places {
+            self.note_size(id, false);
+        }
         if let Some(run) = self.change_run(id, Run::start_over) {
             self.emit(Event::RunChanged { run });
         }
@@ -311,7 +350,7 @@ impl ApplyContext<'_> {
     }
 
     /// Ends what is left of a run that has succeeded or failed.
-    fn end_instances(&mut self, id: &RunId) {
+    pub(super) fn end_instances(&mut self, id: &RunId) {
         let tasks: Vec<TaskId> = self.state.tasks_of_run(id).map(|task| task.id.clone()).collect();
         tasks.iter().for_each(|task| self.set_goal(task, Goal::Decommissioned, KillReason::RunEnded));
         self.end_if_idle(id);
@@ -332,6 +371,7 @@ impl ApplyContext<'_> {
         let Some((id, task)) = task.run().zip(self.state.tasks.get(task).cloned()) else { return false };
         let requeues =
             self.state.runs.get(id).is_some_and(|run| run.job.run.restart.requeue_interrupted == Some(true));
+        let is_elastic = self.state.runs.get(id).is_some_and(|run| run.job.is_elastic());
         let may_move = |run: &Arc<Run>| (requeues || may_restart(run, &task)) && !run.is_ending();
         let Some(identity) = task.identity.as_ref().filter(|_| self.state.runs.get(id).is_some_and(may_move))
         else {
@@ -340,7 +380,7 @@ impl ApplyContext<'_> {
         if task.goal != Goal::Running || task.waits_to_start {
             return false;
         }
-        if requeues {
+        if requeues && !is_elastic {
             self.requeue_gang(id, self.state.now, KillReason::Drained);
             return true;
         }

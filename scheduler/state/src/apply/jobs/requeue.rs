@@ -10,7 +10,7 @@ use spec::wire::TaskState;
 use crate::apply::ApplyContext;
 use crate::apply::tasks::task_endings::Ending;
 use crate::model::jobs::array::IndexEnd;
-use crate::model::{AttemptCause, Event, Goal, IndexAttempts, JobRefusal, KillReason, Run, StopReason, Task};
+use crate::model::{AttemptCause, Goal, IndexAttempts, JobRefusal, KillReason, Run, StopReason, Task};
 
 /// A task that asks for it at once, again and again, must not keep the masters busy.
 const REQUEUE_DELAY_MILLIS: u64 = 1_000;
@@ -55,9 +55,9 @@ impl ApplyContext<'_> {
         let is_named = |task: &TaskId| {
             positions.as_ref().is_none_or(|named| named.binary_search(&run.info.position_of(task)).is_ok())
         };
-        let tasks: Vec<TaskId> =
-            self.state.tasks_of_run(id).map(|task| task.id.clone()).filter(is_named).collect();
-        let changed = self.change_run(id, |run| {
+        let tasks = self.state.tasks_of_run(id).map(|task| task.id.clone());
+        let tasks: Vec<TaskId> = tasks.filter(|task| is_named(task) && !run.is_overtaken(task)).collect();
+        self.change_run(id, |run| {
             for task in &tasks {
                 let position = run.info.position_of(task);
                 *run.info.interrupted.entry(position).or_insert(requeues) &= requeues;
@@ -66,20 +66,10 @@ impl ApplyContext<'_> {
         });
         let reason = if requeues { KillReason::Requested } else { KillReason::Cancelled };
         tasks.iter().for_each(|task| self.set_goal(task, Goal::Decommissioned, reason));
-        match changed {
-            _ if positions.is_none() && !requeues => self.stop_run(id, StopReason::Requested)?,
-            Some(run)
-                if run
-                    .info
-                    .array
-                    .as_ref()
-                    .is_some_and(|array| array.running.is_empty() && array.pending() == 0) =>
-            {
-                self.end_run(&run);
-            }
-            Some(run) => self.emit(Event::RunChanged { run }),
-            None => {}
+        if positions.is_none() && !requeues {
+            return self.stop_run(id, StopReason::Requested);
         }
+        self.end_array_if_over(id);
         Ok(())
     }
 

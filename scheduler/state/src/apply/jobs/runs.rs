@@ -9,17 +9,19 @@ use base::time::Timestamp;
 use imbl::Vector;
 use spec::app::App;
 use spec::job::ConcurrencyPolicy;
-use spec::job::InstanceIdentity;
+use spec::job::{InstanceIdentity, Job};
 use spec::wire::TaskState;
 use uuid::Uuid;
 
+use super::arrays::indexes_left_by;
 use crate::apply::ApplyContext;
 use crate::apply::tasks::task_endings::Ending;
 use crate::feasibility::{Allocated, AppTaskCounts, Reason};
 use crate::limits::JOB_RUNS_MAX;
+use crate::model::jobs::checkpoints::Resumption;
 use crate::model::{
     ArrayProgress, Attempt, EndedRun, Event, Gang, Goal, JobRefusal, KillReason, MissedStarts, Outcome, Run,
-    RunInfo, RunOutcome, RunPlacement, RunRequest, StopReason, Task,
+    RunInfo, RunOutcome, RunPlacement, RunRecord, RunRequest, StopReason, Task,
 };
 
 /// Longer messages of attempts are truncated, since they are kept with the run.
@@ -29,6 +31,18 @@ const CHECKPOINT_GRACE_SECONDS: u32 = 30;
 /// The characters at the end of a run's name, and their number.
 const NAME_CHARACTERS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 const NAME_CHARACTERS_COUNT: u32 = 5;
+
+/// Where a new run comes from, if not just from a request for its job.
+#[derive(Default)]
+struct RunOrigin {
+    planned_for: Option<Timestamp>,
+    triggered_by: Option<RunId>,
+    /// In place of the job as it is saved.
+    definition: Option<Arc<Job>>,
+    /// In place of all indexes.
+    array: Option<ArrayProgress>,
+    resumed: Option<RunId>,
+}
 
 impl ApplyContext<'_> {
     /// Starts a run on request.
@@ -40,31 +54,58 @@ impl ApplyContext<'_> {
         if let Some((_, limit)) = self.limit_against(job) {
             return Err(JobRefusal::OverLimit(limit));
         }
-        if request.only_failed {
-            self.unfinished_indexes(job)?;
+        let client = self.state.submitter_for(self.requester.as_ref());
+        if request.only_failed && !self.state.feature_level().since_0_7() {
+            self.unfinished_indexes(request, &client)?;
         }
-        if let Some((unknown, _)) =
-            request.awaits.runs.iter().find(|(run, _)| self.state.run_info(run).is_none())
+        if let Some((unknown, _)) = request
+            .awaits
+            .runs
+            .iter()
+            .find(|(run, _)| !self.state.runs.contains_key(run) && self.state.past_run(run).is_none())
         {
             return Err(JobRefusal::NoRun(unknown.clone()));
         }
-        let (mut request, mut inherited) = (request.clone(), Vec::new());
         if let Some(choice) = request.resumes {
-            let earlier;
-            (earlier, inherited) =
-                self.state.checkpoints_to_resume(job, choice, request.resumed_run.as_ref())?;
-            for (name, value) in
-                earlier.env.iter().filter(|_| !mutants::is_enabled(mutants::Mutant::ResumeWithoutVariables))
-            {
+            let resumption = self.state.resumption(request, choice, &client)?;
+            return self.resume_run(request.clone(), resumption);
+        }
+
+        let array = request.only_failed.then(|| self.unfinished_indexes(request, &client)).transpose()?;
+        let origin = RunOrigin { array, definition: request.definition.clone(), ..RunOrigin::default() };
+        self.create_run(request, origin).ok_or_else(|| JobRefusal::NoJob(job.clone()))
+    }
+
+    /// Starts a run that has the definition, the variables and the checkpoints of an earlier one.
+    fn resume_run(&mut self, mut request: RunRequest, resumption: Resumption) -> Result<RunId, JobRefusal> {
+        let Resumption { earlier, mut job, checkpoints } = resumption;
+        if !mutants::is_enabled(mutants::Mutant::ResumeWithoutVariables) {
+            for (name, value) in &earlier.info.env {
                 request.env.entry(name.clone()).or_insert_with(|| value.clone());
             }
-            spec::job::check_parameters(&request.env).map_err(|_| {
-                JobRefusal::NotResumable("both runs together have too many variables".to_owned())
-            })?;
         }
-        let id = self.create_run(&request, None, None).ok_or_else(|| JobRefusal::NoJob(job.clone()))?;
+        spec::job::check_parameters(&request.env)
+            .map_err(|_| JobRefusal::NotResumable("both runs together have too many variables".to_owned()))?;
+
+        let mut origin = RunOrigin::default();
+        if self.state.feature_level().since_0_7() {
+            // The policy may have changed since the definition was accepted.
+            self.limit_time(&mut job);
+            if let Err(refusal) = self.check_job(&job) {
+                return Err(JobRefusal::NotResumable(format!(
+                    "its definition is no longer allowed. {refusal}"
+                )));
+            }
+            origin.array = request.only_failed.then(|| indexes_left_by(Some(&earlier), &job)).transpose()?;
+            origin.definition = Some(job);
+            origin.resumed = Some(earlier.info.id.clone());
+        } else if request.only_failed {
+            origin.array = Some(self.unfinished_indexes(&request, &earlier.info.submitter)?);
+        }
+
+        let id = self.create_run(&request, origin).ok_or_else(|| JobRefusal::NoJob(request.job.clone()))?;
         let info = self.state.runs[&id].info.clone();
-        for (key, position, mut files) in inherited {
+        for (key, position, mut files) in checkpoints {
             files.run = id.clone();
             files.tasks[0].instance = info.task_id(position, 1).instance.uuid;
             Arc::make_mut(&mut self.state.store.trees[&key]).saved = Some(files.into());
@@ -104,7 +145,10 @@ impl ApplyContext<'_> {
         let is_forbidden = policy == ConcurrencyPolicy::Forbid && self.state.runs_of(id).any(is_own);
         if !is_forbidden
             && self.state.runs_of(id).count() < JOB_RUNS_MAX
-            && let Some(id) = self.create_run(&RunRequest::of(id.clone()), Some(planned_for), None)
+            && let Some(id) = self.create_run(
+                &RunRequest::of(id.clone()),
+                RunOrigin { planned_for: Some(planned_for), ..RunOrigin::default() },
+            )
         {
             return Outcome::RunStarted { id };
         }
@@ -133,30 +177,24 @@ impl ApplyContext<'_> {
     }
 
     /// Creates a run. If a limit of its group leaves no room for it, it waits for that as others wait for an agent.
-    fn create_run(
-        &mut self,
-        request: &RunRequest,
-        planned_for: Option<Timestamp>,
-        triggered_by: Option<RunId>,
-    ) -> Option<RunId> {
+    fn create_run(&mut self, request: &RunRequest, origin: RunOrigin) -> Option<RunId> {
+        let RunOrigin { planned_for, triggered_by, definition, array, resumed } = origin;
+        let current = self.state.job(&request.job)?.job.clone();
+        let mut saved = definition.unwrap_or_else(|| current.clone());
         let (job, suffix) = (&request.job, if request.is_attached { ATTACHED_SUFFIX } else { "" });
         let over_limit = self.limit_against(job).map(|(group, _)| group);
         let (now, instance) = (self.state.now, self.ids.generate());
-        let array = match request.only_failed {
-            true => Some(self.unfinished_indexes(job).ok()?),
-            false => self.state.job(job)?.job.array.as_ref().map(ArrayProgress::of),
-        };
+        let array = array.or_else(|| saved.array.as_ref().map(ArrayProgress::of));
         // No client reads the output of all indexes, and their tasks would wait for one.
         let id = self.new_run_id(job, instance, if array.is_some() { "" } else { suffix });
-        let number = self.take_run_number(job, array.as_ref());
+        let number = self.take_run_number(&saved, array.as_ref());
         let submitter = match planned_for.is_some() || triggered_by.is_some() {
             true => self.state.job(job)?.saved_by.clone(),
             false => self.state.submitter_for(self.requester.as_ref()),
         };
-        let is_resumable =
-            self.state.job(job)?.job.checkpoint.is_some() && self.state.feature_level().since_0_6();
+        let is_resumable = saved.checkpoint.is_some() && self.state.feature_level().since_0_6();
         let entry = self.state.jobs.get_mut(job).map(Arc::make_mut)?;
-        let instances = array.as_ref().map_or(entry.job.instances(), |array| array.indexes.count());
+        let instances = array.as_ref().map_or(saved.most_instances(), |array| array.indexes.count());
         self.ids.skip(instances.saturating_sub(1));
         entry.last_start = now;
         if let Some(progress) = self.state.dependency_progress.get_mut(job) {
@@ -185,8 +223,13 @@ impl ApplyContext<'_> {
             submitter,
             awaits: request.awaits.clone(),
             env: if is_resumable { request.env.clone() } else { Default::default() },
+            used: None,
+            own_priority: (saved.priority != current.priority).then_some(saved.priority),
+            sizes: Vector::new(),
+            most_ranks: 0,
+            resumed,
         };
-        let (gang, mut saved) = (Gang::of(&entry.job), entry.job.clone());
+        let gang = Gang::of(&saved);
         if !request.env.is_empty() {
             Arc::make_mut(&mut saved).set_parameters(&request.env);
         }
@@ -194,16 +237,21 @@ impl ApplyContext<'_> {
             Arc::make_mut(&mut saved)
                 .set_parameters(&[(spec::job::NUMBER_VARIABLE.to_owned(), number.to_string())].into());
         }
-        if let Some(user) = &info.submitter.unix_user {
-            Arc::make_mut(&mut saved).run.bound_user = Some(user.to_string());
+        // A resumed definition has the user of the earlier submitter.
+        if saved.run.bound_user.as_deref() != info.submitter.unix_user.as_deref() {
+            Arc::make_mut(&mut saved).run.bound_user = info.submitter.unix_user.as_deref().map(str::to_owned);
         }
+        self.limit_time(&mut saved);
         if saved.checkpoint.is_some() && self.state.feature_level().since_0_6() {
             Arc::make_mut(&mut saved)
                 .run
                 .task_kill_grace_period_seconds
                 .get_or_insert(CHECKPOINT_GRACE_SECONDS);
         }
-        let pushed = saved.with_pushed_images(|name| self.state.pushed_image(&job.path(), name));
+        // A resumed run keeps the images that were pushed for the earlier one.
+        let pushed = saved.with_pushed_images(|name| {
+            saved.run.pushed_images.get(name).copied().or_else(|| self.state.pushed_image(&job.path(), name))
+        });
         let run = Arc::new(Run {
             info,
             job: pushed.map_or(saved, Arc::new),
@@ -218,9 +266,17 @@ impl ApplyContext<'_> {
         Some(id)
     }
 
+    /// Applies the default and the maximum time of its group to the definition of a run.
+    fn limit_time(&self, job: &mut Arc<Job>) {
+        let limit = self.state.policy_of_job(&job.id).run_seconds(job.run.max_run_seconds);
+        if limit != job.run.max_run_seconds {
+            Arc::make_mut(job).run.max_run_seconds = limit;
+        }
+    }
+
     /// Takes a number for a new run, and one for each of its indexes, if its job asks for that.
-    fn take_run_number(&mut self, job: &JobId, array: Option<&ArrayProgress>) -> Option<u64> {
-        let label = self.state.job(job)?.job.labels.get(spec::job::NUMBERED_LABEL)?;
+    fn take_run_number(&mut self, job: &Job, array: Option<&ArrayProgress>) -> Option<u64> {
+        let label = job.labels.get(spec::job::NUMBERED_LABEL)?;
         (label == "true" && self.state.feature_level().since_0_5()).then(|| {
             let number = self.state.last_run_number + 1;
             let array = array.filter(|_| !mutants::is_enabled(mutants::Mutant::ReuseRunNumber));
@@ -281,7 +337,6 @@ impl ApplyContext<'_> {
     /// Returns what the task is started from, and the agent's id, or why the placement is dropped: the task does
     /// not fit, or (`None`) the run does not wait for an attempt.
     fn check_run_placement(&self, placement: &RunPlacement) -> Result<(Arc<App>, AgentId), Option<Reason>> {
-        let RunPlacement { run, agent, host_ports, devices } = placement;
         let is_waiting = |run: &&Arc<Run>| {
             run.stop.is_none()
                 && run.gang.is_none()
@@ -289,7 +344,17 @@ impl ApplyContext<'_> {
                 && self.state.lacks_task(run)
                 && self.state.group_without_room(run).is_none()
         };
-        let Some(run) = self.state.runs.get(run).filter(is_waiting) else { return Err(None) };
+        let Some(run) = self.state.runs.get(&placement.run).filter(is_waiting) else { return Err(None) };
+        self.check_room_for(run, placement)
+    }
+
+    /// The part of that check which does not ask whether the run wants the task.
+    pub(super) fn check_room_for(
+        &self,
+        run: &Run,
+        placement: &RunPlacement,
+    ) -> Result<(Arc<App>, AgentId), Option<Reason>> {
+        let RunPlacement { agent, host_ports, devices, .. } = placement;
         let agent = self.state.agents.get(agent).ok_or(Some(Reason::AgentMaintenance))?;
         let definition = run.job.definition(&run.info.id);
         if !self.state.is_under_maximum(|| run.info.id.clone().into(), &definition) {
@@ -403,6 +468,7 @@ impl ApplyContext<'_> {
             message: Self::ending_message(task, ending),
             rank: identity.map_or(0, |identity| identity.rank),
             passed: 0,
+            used: ending.used,
             instance: identity.map(InstanceIdentity::name).unwrap_or_default(),
             container: task.failed_container().filter(|_| has_failed).map(str::to_owned),
         };
@@ -422,6 +488,9 @@ impl ApplyContext<'_> {
     /// attempt.
     pub(in crate::apply) fn end_attempt(&mut self, task: &Task, ending: &Ending) {
         let Some(id) = task.id.run() else { return };
+        if let Some(used) = ending.used {
+            self.change_run(id, |run| run.info.used = Some(run.info.used.unwrap_or_default().plus(used)));
+        }
         if let Some(identity) = &task.identity {
             return self.end_instance(id, identity, task, ending);
         }
@@ -458,12 +527,23 @@ impl ApplyContext<'_> {
 
     /// Ends a run that has no task.
     pub(in crate::apply) fn end_run(&mut self, run: &Run) {
+        let (job, since_0_7) = (&run.info.id.job, self.state.feature_level().since_0_7());
+        let resumable = if since_0_7 { self.state.runs_with_checkpoints(job) } else { Default::default() };
         self.state.runs.remove(&run.info.id);
-        self.state.index_job_use(&run.info.id.job);
+        self.state.index_job_use(job);
+
         let outcome = run.outcome();
-        let ended = Arc::new(EndedRun { info: run.info.clone(), ended_at: self.state.now, outcome });
+        let ended = Arc::new(EndedRun {
+            info: run.info.clone(),
+            ended_at: self.state.now,
+            outcome,
+            job: resumable.contains(&run.info.id).then(|| run.submitted_job()),
+        });
+        if since_0_7 {
+            self.state.record_run(&RunRecord::of(&ended, &run.job));
+        }
         self.emit(Event::RunEnded { run: ended.clone() });
-        let job = &run.info.id.job;
+
         if run.stop == Some(StopReason::JobRemoved) {
             // A new job with the same id may have waited for this end.
             self.start_dependents(&run.info.id);
@@ -478,7 +558,7 @@ impl ApplyContext<'_> {
                 RunOutcome::Succeeded => &mut entry.successes,
                 RunOutcome::Failed | RunOutcome::Stopped(_) => &mut entry.failures,
             };
-            runs.add(ended);
+            runs.add_and_keep(ended, &resumable);
         }
         self.state.index_job_use(job);
         self.state.update_dependents(job, last_success);
@@ -491,7 +571,8 @@ impl ApplyContext<'_> {
         for job in dependents.iter().chain([&ended.job]) {
             if self.may_follow(job) {
                 let trigger = self.state.feature_level().since_0_4().then(|| self.trigger_of(job, ended));
-                self.create_run(&RunRequest::of(job.clone()), None, trigger.flatten());
+                let origin = RunOrigin { triggered_by: trigger.flatten(), ..RunOrigin::default() };
+                self.create_run(&RunRequest::of(job.clone()), origin);
             }
         }
     }

@@ -63,6 +63,7 @@ impl ApplyContext<'_> {
 
     fn put_master(&mut self, entry: MasterEntry) {
         let had_groups = self.state.feature_level().since_0_3();
+        let had_0_7 = self.state.feature_level().since_0_7();
         self.state.last_master = self.state.last_master.max(entry.id.0);
         self.state.masters.insert(entry.id, Arc::new(entry));
         if had_groups && !self.state.feature_level().since_0_3() {
@@ -70,6 +71,9 @@ impl ApplyContext<'_> {
             self.state.derive_groups();
             (self.state.trust, self.state.access) = (Arc::default(), Access::default());
             self.state.recount_holdings();
+        }
+        if had_0_7 && !self.state.feature_level().since_0_7() {
+            self.state.forget_history();
         }
         if !self.state.feature_level().since_0_5() {
             self.state.forget_submitters();

@@ -1,9 +1,10 @@
 //! Evicts tasks. A victim gets its notice and its grace period, and waits for another place. That is no failure, so it costs no
-//! attempt and causes no delay. A run with roles is evicted whole.
+//! attempt and causes no delay. A run with roles is evicted whole, unless it is elastic: then it loses
+//! only the places of the victims.
 
 use std::sync::Arc;
 
-use base::ids::{Owner, TaskId};
+use base::ids::{Owner, RunId, TaskId};
 
 use crate::apply::ApplyContext;
 use crate::model::{Condition, Event, Eviction, EvictionCause, Goal, KillReason, Outcome, Run, State, Task};
@@ -29,6 +30,15 @@ impl State {
         }
     }
 
+    /// Whether a task would keep its place without an eviction. The instances of an elastic run do so while they stop for a restart.
+    fn keeps_place(&self, task: &Task) -> bool {
+        task.goal == Goal::Running || task.goal == Goal::Restarting && self.elastic_run_of(&task.id).is_some()
+    }
+
+    fn elastic_run_of(&self, task: &TaskId) -> Option<RunId> {
+        task.run().filter(|id| self.runs.get(*id).is_some_and(|run| run.job.is_elastic())).cloned()
+    }
+
     /// Whether the cause allows `by` to evict a task. Which of such tasks are evicted, the control loop decides.
     fn may_evict(&self, by: &Owner, cause: EvictionCause, task: &Task) -> bool {
         match cause {
@@ -50,7 +60,7 @@ impl ApplyContext<'_> {
     pub(in crate::apply) fn evict(&mut self, tasks: &[TaskId], by: &Owner, cause: EvictionCause) -> Outcome {
         let state = &*self.state;
         let mut victims =
-            tasks.iter().filter_map(|id| state.tasks.get(id)).filter(|it| it.goal == Goal::Running);
+            tasks.iter().filter_map(|id| state.tasks.get(id)).filter(|it| state.keeps_place(it));
         if !state.waits_for_place(by)
             || !victims.all(|task| state.may_evict(by, cause, task))
             || state.within_budget(tasks) != tasks
@@ -59,7 +69,7 @@ impl ApplyContext<'_> {
             return Outcome::Done;
         }
         for id in tasks {
-            let is_wanted = |task: &Arc<Task>| task.goal == Goal::Running && !task.is_unreachable();
+            let is_wanted = |task: &Arc<Task>| self.state.keeps_place(task) && !task.is_unreachable();
             if self.state.tasks.get(id).is_some_and(is_wanted) {
                 self.evict_task(id, Some(by.clone()), cause);
             }
@@ -82,7 +92,7 @@ impl ApplyContext<'_> {
         }
         let run =
             id.run().and_then(|run| self.change_run(run, |run| eviction.add_to(&mut run.info.evictions)));
-        let gang = run.filter(|run| run.gang.is_some());
+        let gang = run.filter(|run| run.gang.is_some() && !run.job.is_elastic());
         let victims = match &gang {
             Some(run) => self.state.tasks_of_run(&run.info.id).map(|task| task.id.clone()).collect(),
             None => vec![id.clone()],
@@ -92,6 +102,10 @@ impl ApplyContext<'_> {
         }
         self.state.queue_counters.evictions[cause as usize] += victims.len() as u64;
         self.emit(Event::Evicted { eviction });
+        if let Some(run) = self.state.elastic_run_of(id) {
+            self.set_goal(id, Goal::Decommissioned, KillReason::Preempted);
+            return self.restart_for_size(&run);
+        }
         let Some(run) = gang else { return self.set_goal(id, Goal::Restarting, KillReason::Preempted) };
         self.change_run(&run.info.id, |run| {
             run.record_eviction();

@@ -269,6 +269,7 @@ fn ending(task: &Task, report: &TaskReport, now: Timestamp, level: FeatureLevel)
         at: at.min(now),
         unhealthy: report.unhealthy_kill,
         passed: report.passed,
+        used: report.used.as_deref().copied().filter(|_| level.since_0_7()),
         exit: report.exit,
         fault: report.fault.filter(|_| level.since_0_4()),
         // Development builds of agents before 0.3.0 only say whether the task ended by it.

@@ -186,6 +186,8 @@ pub(in crate::apply) struct Ending {
     pub(in crate::apply) fault: Option<TaskFault>,
     /// How often a process of the task was killed for its memory, from its start to its end.
     pub(in crate::apply) memory_kills: u32,
+    /// What it has used, if it belongs to a run and was measured.
+    pub(in crate::apply) used: Option<spec::wire::TotalUse>,
 }
 
 impl Ending {
@@ -200,6 +202,7 @@ impl Ending {
             exit: None,
             fault: None,
             memory_kills: 0,
+            used: None,
         }
     }
 

@@ -102,6 +102,7 @@ impl ApplyContext<'_> {
         let replaced =
             self.state.check_save(&save)?.map(|(key, _, files)| (key.clone(), files.tasks.clone()));
         let SaveTree { key, bytes, holders, mut files, .. } = save;
+        self.leave_out_overtaken(&mut files);
         let latest = self.state.superseded_by(&files).map(|(key, _, before)| (key.clone(), before.clone()));
         if files.is_checkpoint && self.state.feature_level().since_0_6() {
             files.generation =

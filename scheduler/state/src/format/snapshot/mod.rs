@@ -6,6 +6,7 @@ mod access;
 mod alerts;
 mod certificates;
 mod chunks;
+mod definition;
 mod records;
 mod restore;
 mod store;

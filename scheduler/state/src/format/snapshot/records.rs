@@ -10,9 +10,8 @@ use base::ids::{AgentId, AppId, DeploymentId, GroupId, JobId, MasterId, RunId, T
 use base::tagged::{Error, Record as _, put, take};
 use base::time::Timestamp;
 use imbl::{OrdMap, Vector};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use spec::app::devices::DeviceId;
-use spec::app::{App, JsonApp, PackedApp, StoredApp};
 use spec::job::{Job, Notice};
 use spec::task::fault::TaskFault;
 use spec::task::image::ImagePin;
@@ -22,8 +21,8 @@ use uuid::Uuid;
 
 use super::access::{AccessRecord, access_records};
 use super::certificates::{self, CertificatesRecord};
+use super::definition::Definition;
 use super::store::{self, StoreRecord};
-use crate::model::apps::versions::KeptDefinition;
 use crate::model::traffic::route_owners::ClaimTimes;
 use crate::model::{
     Agent, AppEntry, Condition, Deployment, DeploymentStep, Eviction, EvictionCause, FailureCause,
@@ -47,7 +46,7 @@ pub(super) enum SnapshotRecord {
     Job(Arc<JobEntry>),
     /// Keeps the numbers of the records after it.
     Unused(NoRecord),
-    Run(RunRecord),
+    Run(Box<RunRecord>),
     /// Written after the headers from [`FeatureLevel::LEVEL_15`] on.
     Groups(GroupsRecord),
     /// Written after the apps, as many as the groups' record says.
@@ -76,6 +75,8 @@ pub(super) enum SnapshotRecord {
     IngressPage(((GroupId, routes::PageKind), Arc<crate::model::IngressPage>)),
     /// Written before the releases for each account.
     Usage(crate::model::Account, Arc<crate::model::DailyTime>),
+    /// Written after those for each run in the history, with its serial number.
+    PastRun(u64, Box<crate::model::RunRecord>),
 }
 
 /// A record that no release has written, and that cannot be read.
@@ -173,6 +174,8 @@ pub(super) struct GroupsRecord {
     pub(super) machines: Vec<(IpAddr, crate::MachineRecord)>,
     pub(super) open_doors: Vec<AgentId>,
     pub(super) memory_estimates: Vec<(AppId, crate::MemoryEstimate)>,
+    /// Number of records of the history, which come before this one.
+    pub(super) past_runs: usize,
 }
 
 base::tagged_fields!(GroupsRecord {
@@ -186,6 +189,7 @@ base::tagged_fields!(GroupsRecord {
     8 machines = Vec::new();
     9 open_doors = Vec::new();
     10 memory_estimates = Vec::new();
+    11 past_runs = 0;
 });
 
 pub(super) struct RootChangeRecord {
@@ -510,55 +514,6 @@ pub(super) enum Original {
     Inline(Definition),
 }
 
-/// A definition in the format of the snapshot; both are read.
-pub(super) enum Definition {
-    Json(JsonApp),
-    Packed(StoredApp),
-    /// One that the state keeps packed. It is only written.
-    Kept(PackedApp),
-}
-
-impl Definition {
-    fn of(app: &Arc<App>, format: FeatureLevel) -> Self {
-        if format.since_0_2() {
-            Self::Packed(StoredApp(app.clone()))
-        } else {
-            Self::Json(JsonApp(app.clone()))
-        }
-    }
-
-    fn of_kept(definition: &KeptDefinition, format: FeatureLevel) -> Self {
-        match definition {
-            KeptDefinition::Packed(packed) if format.since_0_2() => Self::Kept(packed.clone()),
-            KeptDefinition::Packed(packed) => Self::of(&packed.unpack(), format),
-            KeptDefinition::Whole(app) => Self::of(app, format),
-        }
-    }
-
-    pub(super) fn into_app(self) -> Arc<App> {
-        match self {
-            Self::Json(JsonApp(app)) | Self::Packed(StoredApp(app)) => app,
-            Self::Kept(packed) => packed.unpack(),
-        }
-    }
-}
-
-impl Serialize for Definition {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Json(app) => app.serialize(serializer),
-            Self::Packed(app) => app.serialize(serializer),
-            Self::Kept(app) => app.serialize(serializer),
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for Definition {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        StoredApp::deserialize(deserializer).map(Self::Packed)
-    }
-}
-
 /// Returns all records of a state, created on demand.
 pub(super) fn snapshot_records(
     state: &State,
@@ -583,7 +538,7 @@ pub(super) fn snapshot_records(
     let runs = runs.into_iter().map(move |(_, run)| {
         let record = RunRecord::of(&run, previous.as_deref(), &definitions);
         previous = Some(run);
-        SnapshotRecord::Run(record)
+        SnapshotRecord::Run(record.into())
     });
     let jobs = jobs.into_iter().map(|(_, job)| SnapshotRecord::Job(job)).chain(runs);
     let tasks = tasks.into_iter().map(move |(_, task)| SnapshotRecord::Task(TaskRecord::of(&task, format)));
@@ -604,6 +559,8 @@ pub(super) fn snapshot_records(
     let expiries = state.expiries.clone().into_iter().map(|(id, expiry)| SnapshotRecord::Expiry(id, expiry));
     let usage = format.since_0_5().then(|| state.usage.clone()).into_iter().flatten();
     let headers = headers.chain(usage.map(|(account, days)| SnapshotRecord::Usage(account, days)));
+    let past_runs = state.history.clone().into_records();
+    let headers = headers.chain(past_runs.map(|(serial, run)| SnapshotRecord::PastRun(serial, run.into())));
     let headers = headers.chain(releases).chain(expiries);
     let headers = headers.chain(state.ingress_pages.clone().into_iter().map(SnapshotRecord::IngressPage));
     let headers = headers.chain(super::alerts::records(state.alerting.clone()).map(SnapshotRecord::Alerting));
@@ -668,6 +625,7 @@ impl GroupsRecord {
             machines: state.machines.records.clone().into_iter().collect(),
             open_doors: state.machines.open_doors.to_vec(),
             memory_estimates: state.memory_estimates.clone().into_iter().collect(),
+            past_runs: state.history.count(),
         }
     }
 }

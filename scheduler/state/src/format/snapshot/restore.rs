@@ -10,10 +10,11 @@ use spec::app::App;
 use spec::job::InstanceIdentity;
 use spec::task::fault::TaskFault;
 
+use super::definition::Definition;
 use super::records::{
-    AgentRecord, AppRecord, Definition, DeploymentRecord, FailureRecord, GroupsRecord, JobHeader,
-    MastersRecord, MoreOfAgent, Original, RootChangeRecord, RunRecord, SnapshotHeader, SnapshotRecord,
-    TaskRecord, VolumesRecord, known_definition,
+    AgentRecord, AppRecord, DeploymentRecord, FailureRecord, GroupsRecord, JobHeader, MastersRecord,
+    MoreOfAgent, Original, RootChangeRecord, RunRecord, SnapshotHeader, SnapshotRecord, TaskRecord,
+    VolumesRecord, known_definition,
 };
 use super::{SnapshotError, access, certificates, store};
 use crate::model::{
@@ -79,8 +80,9 @@ impl StateRestorer {
                 machines,
                 open_doors,
                 memory_estimates,
+                past_runs,
             }) => {
-                if accounts != self.state.usage.len() {
+                if accounts != self.state.usage.len() || past_runs != self.state.history.count() {
                     return Err(SnapshotError::Truncated);
                 }
                 self.state.last_run_number = last_run_number;
@@ -201,6 +203,7 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
         SnapshotRecord::Releases(group, releases) => drop(state.group_releases.insert(group, releases)),
         SnapshotRecord::Expiry(group, expiry) => drop(state.expiries.insert(group, expiry)),
         SnapshotRecord::Usage(account, days) => drop(state.usage.insert(account, days)),
+        SnapshotRecord::PastRun(serial, record) => state.history.put(serial, &record),
         SnapshotRecord::Backups(backups) => state.backups = Some(backups),
         SnapshotRecord::Network(network) => state.network = Some(network),
         SnapshotRecord::Agent(record) => {
@@ -222,7 +225,7 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
         SnapshotRecord::Job(job) => state.insert_job(job),
         SnapshotRecord::Unused(never) => match never {},
         SnapshotRecord::Run(record) => {
-            let run = run(state, record)?;
+            let run = run(state, *record)?;
             state.runs.insert(run.info.id.clone(), Arc::new(run));
         }
         SnapshotRecord::Task(record) => {

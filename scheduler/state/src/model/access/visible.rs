@@ -148,6 +148,7 @@ impl State {
                 of_run(id).then(|| visible_run(run, group))
             }),
             holdings: self.holdings.visible_after(&earlier.holdings, visible.holdings, group),
+            history: self.history.visible_in(group),
             queue_counters: self.queue_counters,
             usage: filtered(visible.usage, &earlier.usage, &self.usage, |(of, _)| {
                 group.contains(of.as_str())

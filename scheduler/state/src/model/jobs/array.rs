@@ -70,6 +70,8 @@ pub struct IndexAttempts {
     pub is_too_long: bool,
     /// Number of positions right after this one that its task also has, as a batch. They count as pending.
     pub followers: u32,
+    /// Whether its present attempt has got a backup task, which is then the latest of its tasks.
+    pub has_backup_task: bool,
 }
 
 base::tagged_fields!(IndexAttempts {
@@ -78,6 +80,7 @@ base::tagged_fields!(IndexAttempts {
     3 dropped = 0;
     4 is_too_long = false;
     5 followers = 0;
+    6 has_backup_task = false;
 });
 
 /// The indexes of a run. One before `next` that is in none of the collections has succeeded.
@@ -103,6 +106,10 @@ pub struct ArrayProgress {
     pub followers_max: u32,
     /// The followers of all running positions.
     pub followers: u32,
+    /// Number of backup tasks so far.
+    pub backup_tasks: u32,
+    /// Those of them that have succeeded first.
+    pub backup_wins: u32,
 }
 
 base::tagged_fields!(ArrayProgress {
@@ -116,6 +123,8 @@ base::tagged_fields!(ArrayProgress {
     8 skipped = 0;
     9 followers_max = 0;
     10 followers = 0;
+    11 backup_tasks = 0;
+    12 backup_wins = 0;
 });
 base::serde_as_tagged_fields!(PositionSet, IndexAttempts, ArrayProgress);
 
@@ -133,6 +142,8 @@ impl ArrayProgress {
             skipped: 0,
             followers_max: array.followers_max(),
             followers: 0,
+            backup_tasks: 0,
+            backup_wins: 0,
         }
     }
 
@@ -201,8 +212,18 @@ impl ArrayProgress {
             }
         };
         attempts.tasks += 1;
+        attempts.has_backup_task = false;
         self.running.insert(position, attempts);
         (position, attempts.tasks)
+    }
+
+    /// Counts a backup task for a running position, and returns its incarnation.
+    pub(crate) fn start_backup_task(&mut self, position: u32) -> Option<u32> {
+        let attempts = self.running.get_mut(&position)?;
+        attempts.tasks += 1;
+        attempts.has_backup_task = true;
+        self.backup_tasks += 1;
+        Some(attempts.tasks)
     }
 
     fn take_unstarted(&mut self) -> u32 {

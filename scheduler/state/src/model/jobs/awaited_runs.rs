@@ -55,10 +55,11 @@ impl State {
 
     /// `None` while it may yet.
     fn has_reached(&self, id: &RunId, RunCondition { milestone, index }: RunCondition) -> Option<bool> {
-        let info = self.run_info(id);
-        let ended = self.job(&id.job).and_then(|job| job.ended_run(id));
+        let active = self.runs.get(id);
+        let ended = if active.is_some() { None } else { self.past_run(id) };
+        let info = active.map(|run| &run.info).or(ended.as_ref().map(|run| &run.info));
         let mut has_started = info.is_some_and(|info| info.attempts_count > 0);
-        let mut has_succeeded = ended.map(|run| run.outcome == RunOutcome::Succeeded);
+        let mut has_succeeded = ended.as_ref().map(|run| run.outcome == RunOutcome::Succeeded);
         if let Some((array, index)) = info.and_then(|info| info.array.as_ref()).zip(index) {
             let Some(at) = array.indexes.position_of(index) else { return Some(false) };
             has_started = at < array.next && !array.queued.iter().any(|other| other == at);

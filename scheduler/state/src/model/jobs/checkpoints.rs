@@ -2,16 +2,20 @@
 //! instance has its latest one and the previous one.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use base::cold::ColdCollect;
 use base::ids::{JobId, RunId, TaskId, TreeId, TreeKey};
 use serde::{Deserialize, Serialize};
-use spec::job::index_name;
 use spec::job::saved_files::sandbox_path;
+use spec::job::{Job, index_name};
 use spec::wire::TaskState;
 use uuid::Uuid;
 
-use crate::model::{Attempt, JobRefusal, Run, RunInfo, SavedFiles, SavedTree, State};
+use crate::model::jobs::elastic::with_size;
+use crate::model::{
+    Attempt, EndedRun, JobRefusal, Run, RunInfo, RunRequest, SavedFiles, SavedTree, State, Submitter,
+};
 
 /// After this many failures without a new checkpoint, one attempt gets the previous one. A single failure may have any cause.
 const FAILURES_BEFORE_PREVIOUS: usize = 2;
@@ -28,6 +32,14 @@ pub enum CheckpointChoice {
 
 /// With the position of its instance.
 type InheritedCheckpoint = (TreeKey, u32, SavedFiles);
+
+/// What a run takes over from the one that it continues.
+pub(crate) struct Resumption {
+    pub(crate) earlier: Arc<EndedRun>,
+    /// The definition to run.
+    pub(crate) job: Arc<Job>,
+    pub(crate) checkpoints: Vec<InheritedCheckpoint>,
+}
 
 impl State {
     /// Returns the latest and the previous checkpoint of an instance.
@@ -89,7 +101,13 @@ impl State {
         let has_directory = |(.., files): &SavedTree<'_>| {
             run.job.checkpoint.as_ref().is_none_or(|spec| files.has_directory(&spec.path))
         };
-        let instances = [Some(task.instance.uuid), run.gang.as_ref().map(|_| run.info.instance)];
+        // The instances of an elastic role come and go, so their own checkpoints are of different steps.
+        let elastic = run.elastic_role().filter(|role| run.info.position_of(task) >= role.first_rank);
+        let instances = [
+            elastic.map(|role| run.info.task_id(role.first_rank, 1).instance.uuid),
+            Some(task.instance.uuid),
+            run.gang.as_ref().map(|_| run.info.instance),
+        ];
         let mut found = instances.into_iter().filter_map(|instance| self.chosen_checkpoint(run, instance?));
         found.find(has_directory).map(|(key, ..)| key.tree)
     }
@@ -107,37 +125,78 @@ impl State {
         if keeps_previous || !self.feature_level().since_0_6() { latest } else { previous }
     }
 
-    /// Returns the run that a new one of a job continues, and its checkpoints.
-    pub(crate) fn checkpoints_to_resume(
-        &self,
-        id: &JobId,
-        choice: CheckpointChoice,
-        named: Option<&RunId>,
-    ) -> Result<(&RunInfo, Vec<InheritedCheckpoint>), JobRefusal> {
-        let named = named.filter(|_| !mutants::is_enabled(mutants::Mutant::ResumeLatestRun));
-        let is_meant = |run: &RunId| named.is_none_or(|named| named == run);
+    /// Returns the runs of a job that have a checkpoint in the store.
+    pub(crate) fn runs_with_checkpoints(&self, job: &JobId) -> BTreeSet<RunId> {
+        let kept =
+            self.saved_of_job(job).filter(|(_, record, files)| files.is_checkpoint && self.is_kept(record));
+        kept.map(|(.., files)| files.run.clone()).cold_collect()
+    }
+
+    /// Returns the ended run that a request continues: the one that it names, or else the latest of `client` with a checkpoint.
+    fn run_to_resume(&self, request: &RunRequest, client: &Submitter) -> Result<&Arc<EndedRun>, JobRefusal> {
+        let id = &request.job;
+        let named =
+            request.resumed_run.as_ref().filter(|_| !mutants::is_enabled(mutants::Mutant::ResumeLatestRun));
+        let is_meant = |run: &RunInfo| match named {
+            Some(named) => *named == run.id,
+            None => !self.is_colleagues(&run.submitter, client),
+        };
         let refuse = |reason| Err(JobRefusal::NotResumable(reason));
         let entry = self.job(id).ok_or_else(|| JobRefusal::NoJob(id.clone()))?;
-        let Some(spec) = &entry.job.checkpoint else {
+        let ended = entry.ended_runs();
+        if entry.job.checkpoint.is_none() && ended.iter().all(|run| run.job.is_none()) {
             return refuse(format!("the job {id} keeps no checkpoint"));
-        };
-        if let Some(active) = self.runs_of(id).find(|run| is_meant(&run.info.id)) {
+        }
+        if let Some(active) = self.runs_of(id).find(|run| is_meant(&run.info)) {
             return refuse(format!("the run {} has not ended", active.info.id));
         }
-        let mut saved = Vec::from_iter(self.saved_of_job(id).filter(|(_, record, files)| {
-            files.is_checkpoint && self.expiry_of_saved(record).is_some_and(|at| at > self.now)
-        }));
-        let has_any = |run: &RunId| is_meant(run) && saved.iter().any(|(.., files)| files.run == *run);
-        let Some(last) = entry.ended_runs().into_iter().map(|run| &run.info).find(|run| has_any(&run.id))
-        else {
-            return refuse(match named {
-                Some(run) => format!(
-                    "the store has no checkpoint of {run}; if a later run has taken it over, resume that one"
+
+        let with_checkpoints = self.runs_with_checkpoints(id);
+        let mut candidates = ended.into_iter().filter(|run| with_checkpoints.contains(&run.info.id));
+        let Some(found) = candidates.clone().find(|run| is_meant(&run.info)) else {
+            return refuse(match (named, candidates.next()) {
+                (Some(run), _) => {
+                    format!(
+                        "the store has no checkpoint of {run}; if a later run has taken it over, resume that one"
+                    )
+                }
+                (None, Some(other)) => format!(
+                    "none of your runs of {id} has a checkpoint. That of {} belongs to {}",
+                    other.info.id, other.info.submitter.name
                 ),
-                None => format!("the store has no checkpoint of {id}"),
+                (None, None) => format!("the store has no checkpoint of {id}"),
             });
         };
-        saved.retain(|(.., files)| files.run == last.id);
+        if !self.may_change_run(&found.info.submitter, client) {
+            let (run, owner) = (found.info.id.clone(), found.info.submitter.name.clone());
+            return Err(JobRefusal::ColleaguesRun { run, owner, action: "resume it" });
+        }
+        Ok(found)
+    }
+
+    /// Returns what a new run takes over from the one that it continues.
+    pub(crate) fn resumption(
+        &self,
+        request: &RunRequest,
+        choice: CheckpointChoice,
+        client: &Submitter,
+    ) -> Result<Resumption, JobRefusal> {
+        let refuse = |reason| Err(JobRefusal::NotResumable(reason));
+        let earlier = self.run_to_resume(request, client)?;
+        let (id, last) = (&request.job, &earlier.info);
+        let of_earlier =
+            earlier.job.as_ref().filter(|_| !mutants::is_enabled(mutants::Mutant::ResumeLatestDefinition));
+        let job = match request.definition.as_ref().or(of_earlier) {
+            Some(job) => job,
+            // Runs that ended before 0.7 have no definition of their own.
+            None => &self.job(id).ok_or_else(|| JobRefusal::NoJob(id.clone()))?.job,
+        };
+        let Some(spec) = &job.checkpoint else {
+            return refuse(format!("the job {id} keeps no checkpoint"));
+        };
+
+        let mut saved = self.saved_of_run(&last.id);
+        saved.retain(|(_, record, files)| files.is_checkpoint && self.is_kept(record));
         if !saved.iter().any(|(.., files)| files.has_directory(&spec.path)) {
             return refuse(format!("the run {} has saved no {}", last.id, spec.path));
         }
@@ -147,14 +206,19 @@ impl State {
         if choice == CheckpointChoice::Previous && swapped.is_empty() {
             return refuse(format!("the run {} has only its latest checkpoint", last.id));
         }
-        let indexes = entry.job.array.as_ref().map(spec::job::JobArray::all_indexes);
+        let indexes = job.array.as_ref().map(spec::job::JobArray::all_indexes);
+        let largest =
+            job.elastic_role().map_or_else(|| job.clone(), |role| with_size(job, role.most_instances()));
         let mut inherited = Vec::new();
         for (key, _, files) in saved {
             let task = &files.tasks[0];
             let position = last.position_of(&files.id_of(task));
+            if job.is_elastic() && position >= job.most_instances() {
+                continue;
+            }
             let name = match &indexes {
                 Some(indexes) => (position < indexes.count()).then(|| index_name(indexes.at(position))),
-                None => entry.job.identity(position, 1).map(|identity| identity.name()),
+                None => largest.identity(position, 1).map(|identity| identity.name()),
             };
             if name != task.name {
                 return refuse(format!("the job has other instances or indexes than its run {}", last.id));
@@ -162,7 +226,13 @@ impl State {
             let is_previous = files.is_previous != swapped.contains(&task.instance);
             inherited.push((key.clone(), position, SavedFiles { is_previous, ..files.clone() }));
         }
-        Ok((last, inherited))
+        if inherited.is_empty() {
+            return refuse(format!(
+                "the checkpoints of {} are of instances that the job does not have",
+                last.id
+            ));
+        }
+        Ok(Resumption { earlier: earlier.clone(), job: job.clone(), checkpoints: inherited })
     }
 }
 

@@ -17,7 +17,7 @@ use crate::model::{Condition, EndedRun, Run, State, Task};
 /// The instances of a run with roles, and how far they have come.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Gang {
-    /// The instances, by rank.
+    /// The instances, by rank. Of an elastic run, all that it can have.
     pub instances: Vector<GangInstance>,
     /// Number of instances of each role that have ended with 0.
     pub succeeded: Vec<u32>,
@@ -29,6 +29,10 @@ pub struct Gang {
     pub has_failed: bool,
     /// Instances that may not start before a certain time, because they have failed, by rank.
     pub delayed: OrdMap<u32, Timestamp>,
+    /// The minimum of the role that has a range of instances; 0 if there is none.
+    pub instances_min: u32,
+    /// Whether the latest failure of an elastic run is not counted yet, since a lost machine may turn out to be its cause.
+    pub has_open_failure: bool,
 }
 
 base::tagged_fields!(Gang {
@@ -38,6 +42,8 @@ base::tagged_fields!(Gang {
     4 restarts = Restarts::default();
     5 has_failed = false;
     6 delayed via stored_map = OrdMap::new();
+    7 instances_min = 0;
+    8 has_open_failure = false;
 });
 
 /// One instance of a run with roles.
@@ -84,9 +90,10 @@ impl Restarts {
 impl Gang {
     /// Creates the instances of a run, of which none has a place. `None` if the job has no roles.
     pub fn of(job: &Job) -> Option<Self> {
-        let instances = std::iter::repeat_n(GangInstance::default(), job.instances() as usize).collect();
+        let instances = std::iter::repeat_n(GangInstance::default(), job.most_instances() as usize).collect();
+        let instances_min = job.elastic_role().map_or(0, |role| role.instances);
         let succeeded = vec![0; job.roles.len()];
-        (!job.roles.is_empty()).then(|| Self { instances, succeeded, ..Self::default() })
+        (!job.roles.is_empty()).then(|| Self { instances, succeeded, instances_min, ..Self::default() })
     }
 
     /// Returns the instance with this rank.
@@ -130,6 +137,7 @@ impl Run {
     pub fn may_start_over(&self) -> bool {
         let restarts = |restart: RestartSpec| restart.policy == RestartPolicy::OnFailure;
         self.job.restarts().all(restarts)
+            || self.job.is_elastic()
             || self.job.run.restart.requeue_interrupted == Some(true)
             || self.job.restarts().any(|restart| restarts(restart) && !restart.is_alone())
             || self.info.attempts_count <= self.info.dropped
@@ -313,7 +321,13 @@ impl State {
 
     /// Returns the result of a run with roles that has succeeded or failed, once only instances are left whose agents were
     /// lost meanwhile. The run stays until these have surely ended, since the next run of the job has to wait for that.
+    ///
+    /// An array whose indexes have all succeeded has its result too, while the tasks that were overtaken still stop.
     pub fn result_of(&self, run: &Run) -> Option<EndedRun> {
+        if run.job.has_backup_tasks() && run.info.array.as_ref().is_some_and(|array| array.is_complete()) {
+            let ended_at = run.info.attempts.last().map_or(run.info.created_at, |attempt| attempt.ended_at);
+            return Some(EndedRun { info: run.info.clone(), ended_at, outcome: run.outcome(), job: None });
+        }
         let is_over = |gang: &Gang| gang.has_failed || gang.is_complete(&run.job);
         // An agent that is back ends its instances first. The result that was shown stays meanwhile.
         let is_back = |task: &Task| {
@@ -324,7 +338,7 @@ impl State {
             return None;
         }
         let outcome = run.outcome();
-        let result = EndedRun { info: run.info.clone(), ended_at: run.info.created_at, outcome };
+        let result = EndedRun { info: run.info.clone(), ended_at: run.info.created_at, outcome, job: None };
         let ended_at = result.decisive_attempt().map_or(result.ended_at, |attempt| attempt.ended_at);
         Some(EndedRun { ended_at, ..result })
     }

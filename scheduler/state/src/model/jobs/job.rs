@@ -4,7 +4,7 @@
 //! These types are written into snapshots as tagged fields ([`base::tagged`]): a new field gets the next tag.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::ids::{AgentId, GroupId, InstanceId, RunId, TaskId};
@@ -16,10 +16,10 @@ use spec::app::App;
 use spec::job::{Job, RestartSpec};
 use spec::limits::{ARRAY_ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX};
 use spec::task::image::ImagePin;
-use spec::wire::TaskState;
+use spec::wire::{TaskState, TotalUse};
 use uuid::Uuid;
 
-use crate::limits::{ATTEMPTS_KEPT_MAX, RUNS_KEPT_MAX};
+use crate::limits::{ATTEMPTS_KEPT_MAX, RESUMABLE_RUNS_MAX, RUNS_KEPT_MAX};
 use crate::model::stored_map::stored_map;
 use crate::model::tasks::instance_ids::{instances_between, nth_instance};
 use crate::model::{ArrayProgress, Eviction, Gang, MissedStarts, Submitter};
@@ -46,6 +46,8 @@ pub struct JobEntry {
     pub skipped: SkippedStarts,
     /// Who has last saved it, and so submits the runs of its schedule and its dependencies.
     pub saved_by: Submitter,
+    /// When it was last saved with another definition. The default if that has not happened since all masters are of 0.7.
+    pub changed_at: Timestamp,
 }
 
 base::tagged_fields!(JobEntry {
@@ -56,6 +58,7 @@ base::tagged_fields!(JobEntry {
     5 failures = EndedRuns::default();
     6 skipped = SkippedStarts::default();
     7 saved_by = Submitter::default();
+    8 changed_at = Timestamp::default();
 });
 
 /// The scheduled starts of a job that did not happen. Empty while a master is of 0.3.
@@ -106,7 +109,7 @@ pub struct DependencyProgress {
 pub struct EndedRuns {
     /// Number of such runs since the job was created.
     pub count: u64,
-    /// The latest of them, the newest first: at most `RUNS_KEPT_MAX`.
+    /// The latest of them, the newest first: `RUNS_KEPT_MAX`, and older ones that can be resumed.
     pub latest: Vector<Arc<EndedRun>>,
 }
 
@@ -166,6 +169,16 @@ pub struct RunInfo {
     pub awaits: crate::model::AwaitedRuns,
     /// The variables of this run alone, if it has a checkpoint. A run that resumes it inherits them.
     pub env: std::collections::BTreeMap<String, String>,
+    /// What its tasks that have ended have used together.
+    pub used: Option<TotalUse>,
+    /// Its priority, if that no longer follows its job: somebody else has changed the job, or the run resumes an earlier one.
+    pub own_priority: Option<i32>,
+    /// The latest sizes of an elastic run, the oldest first.
+    pub sizes: Vector<crate::model::SizeChange>,
+    /// The most instances that an elastic run has had, of all roles together.
+    pub most_ranks: u32,
+    /// The run whose checkpoint it has taken over.
+    pub resumed: Option<RunId>,
 }
 
 base::tagged_fields!(RunInfo {
@@ -192,6 +205,11 @@ base::tagged_fields!(RunInfo {
     25 save_failure = None;
     26 awaits = crate::model::AwaitedRuns::default();
     27 env = std::collections::BTreeMap::new();
+    28 used = None;
+    29 own_priority = None;
+    30 sizes = Vector::new();
+    31 most_ranks = 0;
+    32 resumed = None;
 });
 
 /// A run that has not ended yet.
@@ -229,12 +247,15 @@ pub struct EndedRun {
     pub ended_at: Timestamp,
     /// How it ended.
     pub outcome: RunOutcome,
+    /// Its definition, if it has left a checkpoint. A run that resumes it starts from this.
+    pub job: Option<Arc<Job>>,
 }
 
 base::tagged_fields!(EndedRun {
     1 info;
     2 ended_at;
     3 outcome = RunOutcome::Succeeded;
+    4 job = None;
 });
 
 impl EndedRun {
@@ -361,6 +382,8 @@ pub struct Attempt {
     pub container: Option<String>,
     /// Of a batch: the number of indexes from `rank` on that succeeded before the one that `instance` names.
     pub passed: u32,
+    /// What its task has used, if that was measured.
+    pub used: Option<TotalUse>,
 }
 
 base::tagged_fields!(Attempt {
@@ -378,16 +401,32 @@ base::tagged_fields!(Attempt {
     12 container = None;
     13 passed = 0;
     20 cause = None;
+    21 used = None;
 });
 
 base::serde_as_tagged_fields!(JobEntry, SkippedStarts, EndedRuns, RunInfo, Run, EndedRun, Attempt);
 
+impl Attempt {
+    /// Returns the time for which its task has run.
+    pub(crate) fn run_millis(&self) -> u64 {
+        self.started_at.map_or(0, |at| self.ended_at.millis_since(at))
+    }
+}
+
 impl EndedRuns {
     /// Adds a run.
     pub fn add(&mut self, run: Arc<EndedRun>) {
+        self.add_and_keep(run, &BTreeSet::new());
+    }
+
+    /// Adds a run. The oldest ones go, except those that are `resumable`.
+    pub(crate) fn add_and_keep(&mut self, run: Arc<EndedRun>, resumable: &BTreeSet<RunId>) {
         self.count += 1;
         self.latest.push_front(run);
-        self.latest.truncate(RUNS_KEPT_MAX);
+        if self.latest.len() > RUNS_KEPT_MAX {
+            let older = self.latest.split_off(RUNS_KEPT_MAX).into_iter();
+            self.latest.extend(older.filter(|run| resumable.contains(&run.info.id)).take(RESUMABLE_RUNS_MAX));
+        }
     }
 }
 

@@ -51,10 +51,17 @@ pub enum JobCommand {
     Interrupt { run: RunId, indexes: Option<spec::job::ArrayIndexes>, requeues: bool },
     /// Drops the decided conditions of a run that waits for others, or stops it if it can never start.
     ReviewAwaited { run: RunId },
+    /// Starts an elastic run that has not started with the places that it holds and these. Those of the role with the range get
+    /// their ranks anew.
+    SizeGang(GangPlacement),
+    /// Restarts an elastic run that works with these further places.
+    GrowGang(GangPlacement),
+    /// Gives the index of a slow task of an array a second task.
+    PlaceBackupTask { slow: TaskId, placement: RunPlacement },
 }
 
 /// A request for a run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct RunRequest {
     /// The job.
     pub job: JobId,
@@ -70,6 +77,9 @@ pub struct RunRequest {
     pub resumed_run: Option<RunId>,
     /// The runs that it waits for.
     pub awaits: AwaitedRuns,
+    /// What to run, in place of the job as it is saved or the definition of a resumed run. A client sends what it has just saved,
+    /// since a colleague may save the same job in between.
+    pub definition: Option<Arc<Job>>,
 }
 
 base::tagged_fields!(RunRequest {
@@ -80,8 +90,12 @@ base::tagged_fields!(RunRequest {
     5 resumes = None;
     6 awaits = AwaitedRuns::default();
     7 resumed_run = None;
+    8 definition = None;
 });
 base::serde_as_tagged_fields!(RunRequest);
+
+// A valid definition has no number that differs from itself.
+impl Eq for RunRequest {}
 
 impl RunRequest {
     /// Returns the request for a run of a job as it is saved.
@@ -94,6 +108,7 @@ impl RunRequest {
             resumes: None,
             resumed_run: None,
             awaits: AwaitedRuns::default(),
+            definition: None,
         }
     }
 }
@@ -212,10 +227,20 @@ pub enum JobRefusal {
     NoFailedIndexes,
     #[error("The job has other indexes than its last run: start a whole run, or change them back")]
     OtherIndexes,
+    #[error(
+        "The job was changed by {by} after your last run, so the failed indexes would run with that definition. Repeat your own \
+         command or file with --failed"
+    )]
+    Replaced { by: Arc<str> },
     #[error("A run with roles or batches can only be stopped as a whole")]
     Indivisible,
     #[error("There is nothing to resume: {0}")]
     NotResumable(String),
+    #[error(
+        "The run {run} and its checkpoint belong to {owner}. Only they or an operator may {action}. To get a copy: `clusterctl \
+         collect {run} --checkpoint`"
+    )]
+    ColleaguesRun { run: RunId, owner: Arc<str>, action: &'static str },
     #[error("The run has no index {0}")]
     NoIndex(u32),
     #[error("The job has {0} active runs already")]

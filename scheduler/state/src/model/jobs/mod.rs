@@ -3,8 +3,10 @@
 pub(super) mod accounting;
 pub(crate) mod array;
 pub(super) mod awaited_runs;
-pub(super) mod checkpoints;
+pub(crate) mod checkpoints;
+pub(crate) mod elastic;
 pub(crate) mod gang;
+pub(super) mod history;
 pub(crate) mod job;
 pub(crate) mod job_command;
 pub(crate) mod saved_files;

@@ -134,6 +134,16 @@ impl State {
         self.saved_of_job(&run.job).filter(|(.., files)| files.run == *run).collect()
     }
 
+    /// Whether the store still has results or a checkpoint of a run.
+    pub fn has_saved_files(&self, run: &RunId) -> bool {
+        self.saved_of_job(&run.job).any(|(_, record, files)| files.run == *run && self.is_kept(record))
+    }
+
+    /// Whether the time for the tree of a run is not over.
+    pub(crate) fn is_kept(&self, record: &TreeRecord) -> bool {
+        self.expiry_of_saved(record).is_none_or(|at| at > self.now)
+    }
+
     /// Returns when the tree of a run may be forgotten; `None` while that is active, and for other trees.
     pub fn expiry_of_saved(&self, record: &TreeRecord) -> Option<Timestamp> {
         let files = record.saved.as_ref().filter(|files| !self.runs.contains_key(&files.run))?;
@@ -149,8 +159,10 @@ impl State {
                     .iter()
                     .any(|results| results.paths == files.paths && !job.job.roles.is_empty())
         };
+        // Since 0.7 the last checkpoint stays in any case, and only the one before it goes with a success.
+        let is_spent = || if self.feature_level().since_0_7() { files.is_previous } else { !is_result() };
         Some(match job.ended_run(&files.run) {
-            Some(run) if files.is_checkpoint && run.outcome == RunOutcome::Succeeded && !is_result() => {
+            Some(run) if files.is_checkpoint && run.outcome == RunOutcome::Succeeded && is_spent() => {
                 run.ended_at
             }
             run => run.map_or(record.used_at, |run| run.ended_at).plus_seconds(files.keep_seconds.into()),

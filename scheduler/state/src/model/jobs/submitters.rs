@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::ids::{GroupId, Owner};
+use base::ids::{GroupId, JobId, Owner};
 
 use crate::model::{Requester, State, Task};
 
@@ -22,6 +22,13 @@ base::tagged_fields!(Submitter {
 });
 base::serde_as_tagged_fields!(Submitter);
 
+impl Submitter {
+    /// Whether both are the same person: they have the same token, or tokens of the same Unix user.
+    pub fn is(&self, other: &Self) -> bool {
+        self.name == other.name || self.unix_user.is_some() && self.unix_user == other.unix_user
+    }
+}
+
 impl Task {
     /// Returns the group that directly contains its app or job.
     pub(crate) fn group(&self) -> GroupId {
@@ -39,6 +46,35 @@ impl State {
         };
         let unix_user = self.access.tokens.get(&by.name).and_then(|token| token.unix_user.clone());
         Submitter { name: by.name.clone(), unix_user }
+    }
+
+    /// Whether a run that `owner` has submitted is somebody else's for `client`. It is nobody's once its token is gone, so that a
+    /// new token can go on with it.
+    pub fn is_colleagues(&self, owner: &Submitter, client: &Submitter) -> bool {
+        self.feature_level().since_0_7() && !owner.is(client) && self.access.tokens.contains_key(&owner.name)
+    }
+
+    /// Whether `client` may stop a run of `owner`, take over its checkpoint or delete that. Operators may, and so may whoever needs
+    /// no token.
+    pub fn may_change_run(&self, owner: &Submitter, client: &Submitter) -> bool {
+        let token = self.access.tokens.get(&client.name);
+        !self.is_colleagues(owner, client)
+            || token.is_none_or(|token| token.role >= crate::AccessRole::Operate)
+    }
+
+    /// Returns the colleague who has changed a job since the latest run of it that `client` has started. Two people who use one name
+    /// replace each other's job, and the saved one is then not what `client` expects.
+    pub fn job_replaced_by(&self, job: &JobId, client: &Submitter) -> Option<&Submitter> {
+        let entry = self.job(job)?;
+        if !self.is_colleagues(&entry.saved_by, client) {
+            return None;
+        }
+
+        let active = self.runs_of(job).map(|run| &run.info);
+        let ended = entry.ended_runs().into_iter().map(|run| &run.info);
+        let own = active.chain(ended).filter(|run| run.submitter.is(client));
+        let last_start = own.map(|run| run.created_at).max()?;
+        (entry.changed_at > last_start).then_some(&entry.saved_by)
     }
 
     /// Returns who has submitted an active run; `None` for an app, or if nobody is recorded.

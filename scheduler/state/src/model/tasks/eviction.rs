@@ -86,12 +86,24 @@ pub struct QueueCounters {
     pub run_waits: [u64; RUN_WAIT_SECONDS.len() + 1],
     /// The sum of these times.
     pub run_wait_millis: u64,
+    /// Times that an elastic run has started with more instances than before.
+    pub growths: u64,
+    /// Times that one has started with fewer.
+    pub shrinkings: u64,
+    /// Backup tasks of arrays.
+    pub backup_tasks: u64,
+    /// Those of them that have succeeded first.
+    pub backup_wins: u64,
 }
 
 base::tagged_fields!(QueueCounters {
     1 evictions;
     2 run_waits;
     3 run_wait_millis;
+    4 growths = 0;
+    5 shrinkings = 0;
+    6 backup_tasks = 0;
+    7 backup_wins = 0;
 });
 base::serde_as_tagged_fields!(Eviction, QueueCounters);
 
@@ -109,9 +121,10 @@ impl State {
         }
     }
 
-    /// Returns the priority of a run. Unlike the rest of its definition it follows changes of the job.
+    /// Returns the priority of a run. Unlike the rest of its definition it follows changes of the job, unless it has its own.
     pub fn priority_of_run(&self, run: &Run) -> i32 {
-        self.job(&run.info.id.job).map_or(run.job.priority, |entry| entry.job.priority)
+        let of_job = || self.job(&run.info.id.job).map_or(run.job.priority, |entry| entry.job.priority);
+        run.info.own_priority.unwrap_or_else(of_job)
     }
 
     /// Counts the wait of a run that gets its first place now.

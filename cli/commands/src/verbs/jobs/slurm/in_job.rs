@@ -14,19 +14,26 @@ use rustix::process::{
     Pid, Signal, getsid, kill_process, kill_process_group, setsid, test_kill_process_group,
 };
 use slurm::Variables;
-use slurm::launch::{GRACE_SECONDS, LAUNCH_VARIABLE, OutputFiles, REQUEUE_CODE, ScriptLaunch, file_name};
+use slurm::launch::{
+    GRACE_SECONDS, JOB_DIRECTORY, LAUNCH_VARIABLE, OutputFiles, REQUEUE_CODE, ScriptLaunch, file_name,
+};
 use slurm::submission::NO_REQUEUE;
 use slurm::values::{SlurmId, WarningSignal};
 use spec::job::NoticeSignal;
+use spec::wire::KillTask;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::nodes::Allocation;
+use super::nodes::{Allocation, NOT_STARTED};
 use crate::args::slurm::SLURM_COMMANDS;
 use crate::host::shell::quote;
 
 const DIRECTORY_VARIABLE: &str = "GANTRY_SLURM_DIR";
 /// Exists once the job has asked to be requeued. The other files with numbers as names are the process ids of steps.
 const REQUEUE_FILE: &str = "requeue";
+/// Has the variables of the script, once the machines have met.
+pub const VARIABLES_FILE: &str = "variables";
+/// A link to this program.
+pub const PROGRAM_LINK: &str = ".program";
 /// Has a file `SIGNAL.TARGET` for each request of `scancel --signal`.
 pub const SIGNALS_DIRECTORY: &str = "signals";
 /// Time from a request to requeue to SIGTERM. The caller of `scontrol` must see it succeed.
@@ -61,7 +68,28 @@ pub struct OwnJob {
 
 impl OwnJob {
     pub fn find() -> Option<Self> {
-        Some(Self { directory: std::env::var_os(DIRECTORY_VARIABLE)?.into(), variables: variables() })
+        let (directory, mut variables) = (PathBuf::from(std::env::var_os(DIRECTORY_VARIABLE)?), variables());
+        if let Ok(of_job) = read_variables(&directory) {
+            slurm::launch::recall_job(&mut variables, &of_job);
+        }
+        Some(Self { directory, variables })
+    }
+
+    /// Writes [`VARIABLES_FILE`], which appears whole.
+    fn save_variables(&self) -> anyhow::Result<()> {
+        let mut file = tempfile::NamedTempFile::new_in(&self.directory)?;
+        file.write_all(&serde_json::to_vec(&self.variables)?)?;
+        file.persist(self.directory.join(VARIABLES_FILE))?;
+        Ok(())
+    }
+
+    /// Returns the end of the line about a job that the masters stop, if its agent has said why they do.
+    fn cause_of_stop(&self) -> Option<&'static str> {
+        match fs::read_to_string(self.directory.with_file_name(KillTask::CAUSE_FILE)).ok()?.trim() {
+            KillTask::EVICTED => Some(" DUE TO PREEMPTION"),
+            KillTask::DRAINED => Some(" DUE TO NODE DRAIN"),
+            _ => None,
+        }
     }
 
     pub fn has_id(&self, id: &SlurmId) -> bool {
@@ -140,6 +168,31 @@ impl OwnJob {
     }
 }
 
+fn read_variables(directory: &Path) -> anyhow::Result<Variables> {
+    Ok(serde_json::from_slice(&fs::read(directory.join(VARIABLES_FILE))?)?)
+}
+
+/// Returns the words with which a child runs a command through [`become_task`]. Its id is not known before it exists.
+pub fn as_task(words: &[String]) -> anyhow::Result<Vec<String>> {
+    let program = std::env::current_exe()?.display().to_string();
+    let own = [&program, "slurm", "become", "--"].map(str::to_owned);
+    Ok([&own, words].concat())
+}
+
+/// Replaces this process with a command. If it `enters`, it was started beside the script, and takes over its environment.
+pub fn become_task(words: &[String], enters: bool) -> anyhow::Result<ExitCode> {
+    let mut command = Command::new(&words[0]);
+    if enters {
+        let sandbox = std::env::var_os("MESOS_SANDBOX").context("this is not the task of a Slurm job")?;
+        let of_job = read_variables(&Path::new(&sandbox).join(JOB_DIRECTORY))?;
+        enter(of_job.get("SLURM_WORK_DIR").map_or(".", String::as_str))?;
+        command.env_clear().envs(std::env::var("TERM").map(|term| ("TERM", term))).envs(of_job);
+    }
+    let error = command.args(&words[1..]).env("SLURM_TASK_PID", std::process::id().to_string()).exec();
+    crate::output::terminal::print_error(&format!("cannot run {}: {error}", words[0]));
+    Ok(NOT_STARTED.into())
+}
+
 pub fn enter(directory: &str) -> anyhow::Result<()> {
     std::env::set_current_dir(directory)
         .with_context(|| format!("cannot enter {directory}: is it on a shared file system?"))
@@ -187,13 +240,31 @@ pub fn code_of(status: std::process::ExitStatus) -> u8 {
 }
 
 /// Creates the job's directory on this machine.
-fn prepare(launch: &ScriptLaunch) -> anyhow::Result<OwnJob> {
-    let directory = std::env::current_dir()?.join("slurm");
+async fn prepare(launch: &mut ScriptLaunch) -> anyhow::Result<OwnJob> {
+    let sandbox = std::env::current_dir()?;
+    let directory = sandbox.join(JOB_DIRECTORY);
+    fs::create_dir_all(directory.join(SIGNALS_DIRECTORY))?;
+    if launch.needs_login {
+        for (name, value) in super::login::variables(&launch.variables, &directory).await? {
+            launch.variables.entry(name).or_insert(value);
+        }
+    }
+
     let mut variables = launch.variables_in(&variables())?;
+    variables.extend(launch.times(system::clock::now().millis() / 1000));
+    let scratch = sandbox.join("tmp");
+    fs::create_dir_all(&scratch)?;
+    variables.insert("SLURM_TMPDIR".to_owned(), scratch.display().to_string());
+    // That of the submitter may exist only on their machine.
+    let is_writable = |path: &String| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
+    if !variables.get("TMPDIR").is_some_and(is_writable) {
+        variables.insert("TMPDIR".to_owned(), "/tmp".to_owned());
+    }
     variables.insert("SLURM_JOB_UID".to_owned(), rustix::process::getuid().as_raw().to_string());
     variables.insert("SLURM_JOB_GID".to_owned(), rustix::process::getgid().as_raw().to_string());
-    fs::create_dir_all(directory.join(SIGNALS_DIRECTORY))?;
+
     link(&directory)?;
+    symlink(std::env::current_exe()?, directory.join(PROGRAM_LINK))?;
     variables.insert(DIRECTORY_VARIABLE.to_owned(), directory.display().to_string());
     variables.entry("PATH".to_owned()).or_default().insert_str(0, &format!("{}:", directory.display()));
     // The profile of `bash -l` resets PATH. Bash reads this file afterwards, which then gives way to the user's own.
@@ -216,7 +287,7 @@ fn start(launch: &ScriptLaunch, job: &OwnJob) -> anyhow::Result<tokio::process::
         words.insert(0, path.display().to_string());
     }
     enter(&launch.directory)?;
-    let mut command = command(&words, &job.variables, &launch.files, launch.input.as_deref())?;
+    let mut command = command(&as_task(&words)?, &job.variables, &launch.files, launch.input.as_deref())?;
     if job.variables.contains_key("SLURM_RESTART_COUNT") {
         // The masters start a run with several machines again after any eviction.
         let may_restart = !job.variables.contains_key(NO_REQUEUE) || job.variables["SLURM_NNODES"] == "1";
@@ -232,15 +303,16 @@ fn start(launch: &ScriptLaunch, job: &OwnJob) -> anyhow::Result<tokio::process::
 /// Runs the script of this task, and returns its exit code or [`REQUEUE_CODE`].
 pub async fn supervise() -> anyhow::Result<ExitCode> {
     let launch = std::env::var(LAUNCH_VARIABLE).context("this is not the task of a Slurm job")?;
-    let launch: ScriptLaunch = serde_json::from_str(&launch)?;
+    let mut launch: ScriptLaunch = serde_json::from_str(&launch)?;
     let mut notices = signal(SignalKind::user_defined1())?;
     let mut terminations = signal(SignalKind::terminate())?;
     let started = Instant::now();
-    let mut job = prepare(&launch)?;
+    let mut job = prepare(&mut launch).await?;
     let (is_first, mut lost) = tokio::select! {
         met = Allocation::meet(&mut job, &launch.secret) => met?,
         _ = terminations.recv() => return Ok(ExitCode::FAILURE),
     };
+    job.save_variables()?;
     let is_requeued = || job.directory.join(REQUEUE_FILE).exists();
     if !is_first {
         // Signals reach its tasks through `srun`. If it ends early, the first machine has the job requeued.
@@ -287,6 +359,7 @@ pub async fn supervise() -> anyhow::Result<ExitCode> {
         if now >= kill_at.unwrap_or(terminate_at) {
             if kill_at.is_none() {
                 let cause = match () {
+                    () if let Some(cause) = job.cause_of_stop() => cause,
                     () if has_lost_node => " DUE TO NODE FAILURE",
                     () if is_requeued() => " DUE TO JOB REQUEUE",
                     // The masters' clock has started a little earlier.

@@ -16,7 +16,7 @@ use futures_util::{FutureExt, SinkExt, StreamExt, stream};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde::{Deserialize, Serialize};
 use slurm::hosts::{compress, sort_key};
-use slurm::launch::{GPUS_VARIABLE, OutputFiles};
+use slurm::launch::{ALLOCATION_FILE, GPUS_VARIABLE, OutputFiles};
 use slurm::step::{JobNode, StepTask};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -25,9 +25,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tokio_util::io::ReaderStream;
 
-use super::in_job::{OwnJob, code_of, command, variables};
+use super::in_job::{OwnJob, as_task, code_of, command, variables};
 
-const ALLOCATION_FILE: &str = "nodes";
 /// Longer than the masters wait for a lost machine, so that they requeue the job before it fails.
 const MEETING_MAX: Duration = Duration::from_secs(600);
 const MEETING_USUAL: Duration = Duration::from_secs(20);
@@ -238,8 +237,12 @@ async fn serve(mut link: Link) -> anyhow::Result<()> {
     {
         task.variables.values_mut().for_each(|value| *value = value.replace(&theirs, &ours));
     }
-    let mut command =
-        tokio::process::Command::from(command(&task.words, &task.variables, &OutputFiles::default(), None)?);
+    let mut command = tokio::process::Command::from(command(
+        &as_task(&task.words)?,
+        &task.variables,
+        &OutputFiles::default(),
+        None,
+    )?);
     command
         .current_dir(&directory)
         .process_group(0)

@@ -36,6 +36,7 @@ const LOST_PAUSE: Duration = Duration::from_secs(3);
 pub async fn run(job: &OwnJob, options: &SubmitOptions) -> anyhow::Result<ExitCode> {
     options.check_srun(Some(&job.variables))?;
     let allocation = Allocation::of(job)?;
+    let options = &if options.pty { for_terminal(options, &allocation)? } else { options.clone() };
     let programs = options.multi_prog.then(|| text_file::read(&options.command[0])).transpose()?;
     let (id, shares) = take_shares(job, options, &allocation).await?;
     let tasks = tasks_of(options, &job.variables, &allocation.nodes, id, &shares, programs.as_deref())?;
@@ -75,9 +76,28 @@ pub async fn run(job: &OwnJob, options: &SubmitOptions) -> anyhow::Result<ExitCo
             return relay(options, &allocation, tasks, input).await;
         }
     };
-    let error = alone.exec();
+    let error = alone.env("SLURM_TASK_PID", std::process::id().to_string()).exec();
     terminal::print_error(&format!("cannot run {}: {error}", alone.get_program().display()));
     Ok(NOT_STARTED.into())
+}
+
+/// Returns the options of `srun --pty` as those of one task on this machine, which inherits the terminal.
+fn for_terminal(options: &SubmitOptions, allocation: &Allocation) -> anyhow::Result<SubmitOptions> {
+    let own = &allocation.nodes[allocation.own].name;
+    let named = slurm::hosts::expand(options.nodelist.as_deref().unwrap_or(own))?;
+    anyhow::ensure!(
+        named.contains(own),
+        "srun --pty works only on {own}, where it is called. For another machine of the job: clusterctl exec TASK bash"
+    );
+    let one = SubmitOptions {
+        ntasks: Some(1),
+        nodes: None,
+        ntasks_per_node: None,
+        label: false,
+        time: None,
+        ..options.clone()
+    };
+    Ok(SubmitOptions { nodelist: Some(own.clone()), overlap: true, ..one })
 }
 
 fn is_linked_with_mpi(program: &str) -> bool {
