@@ -65,6 +65,8 @@ pub enum BenchCommand {
     Guard(guard::GuardArgs),
     /// Memory and CPU time of an idle cluster: one process, an agent with tasks, its master.
     Idle(idle::IdleArgs),
+    /// Memory of a one-machine cluster, idle and for each running container, compared with Nomad.
+    Memory(containers::memory::MemoryArgs),
     /// Searches of the log archive beside `zcat | grep`, and the agent's CPU time with quiet containers.
     Logs(containers::logs::LogsBenchArgs),
     /// How many good tasks stay when a release does not work, compared with Docker Swarm.
@@ -86,6 +88,12 @@ pub enum BenchCommand {
     Runs(runs::RunsArgs),
     /// Tasks a second of an array of `true` on one agent, beside `xargs -P`.
     Array(jobs::array::ArrayBenchArgs),
+    /// A replayed day: the share of what a service leaves that an elastic job gets, and that jobs of fixed sizes get.
+    Elastic,
+    /// An array on a slow machine with and without backup tasks, and the time that a service waits for an elastic job.
+    Spare,
+    /// Time of `squeue`, `status` and `sbatch`, and the size of the master, with more and more finished jobs.
+    History(jobs::history::HistoryBenchArgs),
     /// Share of useful time of a training whose processes are killed again and again.
     Training(training::TrainingArgs),
     /// Weights and useful time of a PyTorch training whose members are killed, and whose machines are cut off.
@@ -150,9 +158,13 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Gang(options) => measure(million::gang::run(options)),
         BenchCommand::Logs(options) => measure(containers::logs::run(options)),
         BenchCommand::Idle(options) => idle::run(options),
+        BenchCommand::Memory(options) => containers::memory::run(options),
         BenchCommand::Dns(options) => dns::run(options),
         BenchCommand::Ingress(options) => proxies::run(options),
         BenchCommand::Array(options) => measure(jobs::array::run(options)),
+        BenchCommand::Elastic => jobs::elastic::run().map(Termination::report),
+        BenchCommand::Spare => jobs::spare::run().map(Termination::report),
+        BenchCommand::History(options) => measure(jobs::history::run(options)),
         BenchCommand::Runs(options) => measure(runs::run(options)),
         BenchCommand::Training(options) => training::run(options),
         BenchCommand::Shares(options) => shares::run(options).map(Termination::report),

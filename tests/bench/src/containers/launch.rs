@@ -40,7 +40,7 @@ pub struct LaunchArgs {
 }
 
 /// Nomad would pull an image with the tag `latest`.
-const IMAGE: &str = "gantry/bench-hello:1";
+pub(super) const IMAGE: &str = "gantry/bench-hello:1";
 /// Maximum time of one run.
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// Pause between two polls of the running containers.
@@ -99,8 +99,13 @@ fn launch_with_gantry(options: &LaunchArgs, programs: &Path) -> anyhow::Result<D
     let scratch = cargo::scratch_dir("bench-launch")?;
     let cluster =
         DevCluster::start(programs, &scratch, &DevOptions { runtime: "docker", ..DevOptions::default() })?;
+    start_app(&cluster, options.instances)
+}
+
+/// Creates an app of containers, and returns the time until all are reported as running.
+pub(super) fn start_app(cluster: &DevCluster, instances: usize) -> anyhow::Result<Duration> {
     let app = json!({
-        "id": "/bench", "instances": options.instances, "cpus": 0.01, "mem": 16,
+        "id": "/bench", "instances": instances, "cpus": 0.01, "mem": 16,
         "container": {"type": "DOCKER", "docker": {"image": IMAGE, "network": "HOST"}},
         "portDefinitions": [{"port": 0, "protocol": "tcp"}],
     });
@@ -108,7 +113,7 @@ fn launch_with_gantry(options: &LaunchArgs, programs: &Path) -> anyhow::Result<D
     cluster.create_app(&app)?;
     wait_until(started, || {
         let OneApp::<Value> { app } = cluster.read("/v2/apps//bench?embed=app.counts")?;
-        Ok(app.tasks_running == Some(options.instances as u64))
+        Ok(app.tasks_running == Some(instances as u64))
     })
     .with_context(|| cluster.daemon.last_lines())
 }
@@ -213,22 +218,41 @@ fn launch_with_swarm(options: &LaunchArgs) -> anyhow::Result<Duration> {
 
 /// Measures the time from the registration of a job until every allocation is reported as running.
 fn launch_with_nomad(options: &LaunchArgs, nomad: SocketAddr, job: &str) -> anyhow::Result<Duration> {
+    let took = start_nomad_job(nomad, job, options.instances);
+    remove_nomad_job(nomad, job)?;
+    took
+}
+
+/// Registers a job with the containers of [`start_app`], and returns the time until all are reported as running.
+pub(super) fn start_nomad_job(nomad: SocketAddr, job: &str, instances: usize) -> anyhow::Result<Duration> {
     let task = json!({"Name": "hello", "Driver": "docker", "Config": {"image": IMAGE, "network_mode": "host"},
         "Env": {"PORT": "${NOMAD_PORT_http}"}, "Resources": {"CPU": 10, "MemoryMB": 16},
         "LogConfig": {"MaxFiles": 2, "MaxFileSizeMB": 10}});
-    let group = json!({"Name": "bench", "Count": options.instances, "Tasks": [task], "EphemeralDisk": {"SizeMB": 30},
+    let group = json!({"Name": "bench", "Count": instances, "Tasks": [task], "EphemeralDisk": {"SizeMB": 30},
         "Networks": [{"DynamicPorts": [{"Label": "http"}]}]});
-    let path = format!("/v1/job/{job}");
-    let count =
-        |state: &str| anyhow::Ok(nomad.get(&format!("{path}/summary"))?["Summary"]["bench"][state].take());
     let started = Instant::now();
     nomad.request_ok("PUT", "/v1/jobs", &json!({"Job": {"ID": job, "TaskGroups": [group]}}))?;
-    let took = wait_until(started, || Ok(count("Running")? == options.instances));
-    nomad.request_ok("DELETE", &path, &Value::Null)?;
+    wait_until(started, || Ok(count_allocations(nomad, job, "Running")? == instances))
+}
+
+pub(super) fn remove_nomad_job(nomad: SocketAddr, job: &str) -> anyhow::Result<()> {
+    nomad.request_ok("DELETE", &format!("/v1/job/{job}"), &Value::Null)?;
+    let count = |state| count_allocations(nomad, job, state);
     wait_until(Instant::now(), || Ok(count("Running")? == 0 && count("Starting")? == 0))?;
-    // Until then, the directories of allocations have mounts, which would outlast Nomad and could not be deleted.
-    nomad.get("/v1/client/gc")?;
-    took
+    // The mounts of allocations would outlast Nomad, and their directories could not be deleted. One collection is not enough,
+    // because it skips the allocations that are still stopping.
+    let allocations = nomad.get(&format!("/v1/job/{job}/allocations"))?;
+    let ids = Vec::from_iter(allocations.as_array().into_iter().flatten().filter_map(|it| it["ID"].as_str()));
+    let is_unmounted = || {
+        nomad.get("/v1/client/gc")?;
+        let mounts = std::fs::read_to_string("/proc/mounts")?;
+        Ok(!ids.iter().any(|id| mounts.contains(id)))
+    };
+    wait_until(Instant::now(), is_unmounted).map(drop)
+}
+
+fn count_allocations(nomad: SocketAddr, job: &str, state: &str) -> anyhow::Result<Value> {
+    Ok(nomad.get(&format!("/v1/job/{job}/summary"))?["Summary"]["bench"][state].take())
 }
 
 fn wait_until(started: Instant, mut done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<Duration> {

@@ -5,3 +5,4 @@ pub mod compose;
 pub mod idle;
 pub mod launch;
 pub mod logs;
+pub mod memory;
