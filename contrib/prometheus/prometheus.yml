@@ -1,4 +1,5 @@
-# An example for Prometheus: scrapes all masters and loads the alert rules. Replace the addresses.
+# An example for Prometheus: scrapes all masters and loads the alert rules. Replace the addresses. `clusterctl env` prints
+# that of a master: the port is 5051 if you installed over SSH, and otherwise 8080.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -14,13 +15,13 @@ scrape_configs:
     # tls_config: {ca_file: /etc/gantry/ca.pem}
     # authorization: {credentials_file: /etc/gantry/prometheus.token}
     static_configs:
-      - targets: [master1:8080, master2:8080, master3:8080]
+      - targets: [master1:5051, master2:5051, master3:5051]
 
   # The metrics of the apps that have a label `metrics`, from each port of each task.
   - job_name: apps
     marathon_sd_configs:
       # In a cluster with TLS: https://, and `tls_config` and `authorization` as above, beside `servers`.
-      - servers: [http://master1:8080, http://master2:8080, http://master3:8080]
+      - servers: [http://master1:5051, http://master2:5051, http://master3:5051]
     relabel_configs:
       - source_labels: [__meta_marathon_app_label_metrics]
         regex: .+

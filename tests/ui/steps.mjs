@@ -53,7 +53,7 @@ export async function deploy(page) {
   await page.locator('#document').fill('{"id": "/shop/web", "cmd": "true", "note": "ask Ann"}');
   await page.getByRole('button', { name: 'Deploy despite the warning' }).waitFor();
   await page.locator('#document').fill('services:\n  web:\n    image: nginx\n');
-  await page.locator('.plan').getByRole('link', { name: '/docs/from-compose' }).waitFor();
+  await page.locator('.plan').getByRole('link', { name: '/docs/projects' }).waitFor();
   await page.locator('#document').fill('docker run -p 8080:80 nginx');
   await page.locator('.plan').getByRole('link', { name: '/docs/apps#a-container' }).waitFor();
   await page.locator('#document').fill('{"id": "/shop/web", "cmd": "one\ntwo"}');
@@ -83,7 +83,9 @@ export async function searchDocs(page) {
   await page.getByRole('link', { name: 'Rolling upgrade', exact: true }).first().click();
   await page.waitForURL('**/docs/upgrades#rolling-upgrade');
   await page.goto('/docs/operations#replace-a-master', { waitUntil: 'commit' });
-  await page.waitForURL('**/docs/high-availability#replace-a-master');
+  await page.waitForURL('**/docs/machines#replace-a-master');
+  await page.goto('/docs/backup#replace-all-machines', { waitUntil: 'commit' });
+  await page.waitForURL('**/docs/outage#restore-the-cluster-on-new-machines');
 }
 
 /** The page about the REST API sends a request, and shows the answer with the line for `curl`. */

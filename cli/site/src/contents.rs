@@ -5,6 +5,8 @@ use super::markdown::{escape, target_of, title_of, url_of};
 use super::{pages, source};
 
 const INDEX: &str = "README.md";
+/// Pages about Gantry's code. They keep their addresses, but are neither listed nor searched.
+const FOR_CONTRIBUTORS: [&str; 3] = ["architecture.md", "design.md", "testing.md"];
 
 /// A link to a page: its text and its address.
 type PageLink = (String, String);
@@ -20,8 +22,8 @@ fn sections() -> Vec<(String, Vec<PageLink>)> {
         }
     }
     let is_listed = |url: &String| sections.iter().any(|(_, links)| links.iter().any(|(_, to)| to == url));
-    let others =
-        pages().filter(|(name, _)| *name != INDEX).map(|(name, text)| (title_of(text), url_of(name)));
+    let others = pages().filter(|(name, _)| *name != INDEX && !FOR_CONTRIBUTORS.contains(name));
+    let others = others.map(|(name, text)| (title_of(text), url_of(name)));
     let others: Vec<_> = others.filter(|(_, url)| !is_listed(url)).collect();
     if !others.is_empty() {
         sections.push(("More".to_owned(), others));
@@ -29,7 +31,7 @@ fn sections() -> Vec<(String, Vec<PageLink>)> {
     sections
 }
 
-/// Returns the addresses of all pages but the index, in order.
+/// Returns the addresses of the manual's pages but the index, in order.
 pub(crate) fn page_urls() -> Vec<String> {
     sections().into_iter().flat_map(|(_, links)| links).map(|(_, url)| url).collect()
 }
@@ -60,11 +62,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_page_is_listed_once() {
+    fn each_page_of_the_manual_is_listed_once() {
         let links: Vec<PageLink> = sections().into_iter().flat_map(|(_, links)| links).collect();
         for (name, _) in pages().filter(|(name, _)| *name != INDEX) {
             let count = links.iter().filter(|(_, url)| *url == url_of(name)).count();
-            assert_eq!(count, 1, "{name} in `docs/README.md`");
+            assert_eq!(count, usize::from(!FOR_CONTRIBUTORS.contains(&name)), "{name} in `docs/README.md`");
         }
     }
 }

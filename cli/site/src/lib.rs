@@ -45,8 +45,9 @@ pub fn find(path: &str, query: &str) -> Option<SiteFile> {
         return Some(SiteFile { content_type: HTML, body: frame("", "", &page).into_bytes().into() });
     }
     if let Some(text) = source(&name) {
-        let page = frame(&name, "", &markdown::render(text, &name));
-        return Some(SiteFile { content_type: HTML, body: page.into_bytes().into() });
+        let mut page = markdown::render(text, &name);
+        page.html.push_str(&moved::sections(path));
+        return Some(SiteFile { content_type: HTML, body: frame(&name, "", &page).into_bytes().into() });
     }
     let (content_type, body) = match path {
         "site.css" => ("text/css; charset=utf-8", include_bytes!("site.css").as_slice()),
@@ -138,9 +139,9 @@ mod tests {
     #[test]
     fn pages_have_a_title_the_contents_and_links_within_the_site() {
         let page = html("backup");
-        assert!(page.contains("<title>Backup and restore"), "{page}");
+        assert!(page.contains("<title>Backups"), "{page}");
         assert!(page.contains("<a href=\"/docs/backup\" aria-current=\"page\">"), "{page}");
-        assert!(page.contains("<h2 id=\"restore-a-backup\">"), "{page}");
+        assert!(page.contains("<h2 id=\"get-data-back\">"), "{page}");
         assert!(page.contains("href=\"/docs/changelog\""), "{page}");
         assert!(!page.contains("<script src=\"/docs/api.js\""), "{page}");
         assert!(html("").contains("<h1"));

@@ -3,54 +3,39 @@
 
 use super::markdown::{RenderedPage, escape, target_of};
 
-/// Old addresses below `/docs`, with a link from the index to the new place. A page comes before its sections.
-const MOVED: [(&str, &str); 29] = [
-    ("first-app", "quick-start.md"),
-    ("machines", "cluster.md"),
-    ("names", "service-discovery.md"),
-    ("releases", "deployments.md"),
-    ("operations", "README.md"),
-    ("operations#alerts-and-dashboards", "monitoring.md"),
-    ("operations#backup-and-restore", "backup.md"),
-    ("operations#certificates", "certificates.md"),
-    ("operations#copy-the-data-of-an-app", "volumes.md#copy-data-to-a-new-app"),
-    ("operations#host-ports", "networking.md#port-ranges"),
-    ("operations#jobs", "jobs.md"),
-    ("operations#logs-of-tasks", "logs.md"),
-    ("operations#people-and-programs", "access-control.md"),
-    ("operations#persistent-volumes", "volumes.md"),
-    ("operations#recover", "backup.md#recover-from-a-lost-quorum"),
-    ("operations#replace-a-master", "high-availability.md#replace-a-master"),
-    ("operations#restart-or-remove-a-machine-that-runs-tasks", "node-maintenance.md"),
-    ("operations#rolling-upgrade", "upgrades.md#rolling-upgrade"),
-    ("operations#secrets", "secrets.md"),
-    ("operations#settings-of-dns", "dns.md"),
-    ("operations#the-way-back", "upgrades.md#downgrade"),
-    ("operations#what-apps-may-use", "policies.md"),
-    ("operations#what-happens-when", "node-failures.md"),
-    ("operations#what-is-going-on-and-why", "troubleshooting.md"),
-    ("operations#when-something-has-broken", "troubleshooting.md"),
-    ("reference/clients", "compatibility.md"),
-    ("reference/marathon", "compatibility.md"),
-    ("reference/mesos-dns", "compatibility-dcos.md#mesos-dns"),
-    ("reference/metronome", "compatibility-dcos.md#metronome"),
-];
+/// Each line has an old address below `/docs`, and a link from the index to the new place. A page that is gone comes before its
+/// sections. A section needs no line if its page leads to one that has a section of the same name, or to the section that has it now.
+const MOVED: &str = include_str!("moved.txt");
 
-/// Returns the page that stands at an old address, or at that of its Markdown source.
-pub(crate) fn page(path: &str) -> Option<RenderedPage> {
-    let path = path.strip_suffix(".md").unwrap_or(path);
-    let item = |(old, new): &(&str, &str)| {
-        let (page, section) = old.split_once('#').unwrap_or((old, ""));
-        let url = escape(&target_of("README.md", new).filter(|_| page == path)?);
+fn lines() -> impl Iterator<Item = (&'static str, &'static str)> {
+    MOVED.lines().filter_map(|line| line.split_once(' '))
+}
+
+/// Returns the links for a page and for its sections, as items of a list.
+fn items(path: &str) -> String {
+    let item = |(old, new): (&str, &str)| {
+        let (_, section) = old.split_once('#').or(Some((old, ""))).filter(|(page, _)| *page == path)?;
+        let url = escape(&target_of("README.md", new)?);
         Some(format!("<li><a data-section=\"{section}\" href=\"{url}\">{url}</a></li>\n"))
     };
-    let items: String = MOVED.iter().filter_map(item).collect();
+    lines().filter_map(item).collect()
+}
+
+/// Returns the page that stands at the address of one that is gone, or at that of its Markdown source.
+pub(crate) fn page(path: &str) -> Option<RenderedPage> {
+    let path = path.strip_suffix(".md").unwrap_or(path);
     let title = "This page has moved";
-    (!items.is_empty()).then(|| RenderedPage {
+    lines().any(|(old, _)| old == path).then(|| RenderedPage {
         title: title.to_owned(),
         headings: Vec::new(),
-        html: format!("<h1>{title}</h1>\n<ul id=\"moved\">\n{items}</ul>\n"),
+        html: format!("<h1>{title}</h1>\n<ul id=\"moved\">\n{}</ul>\n", items(path)),
     })
+}
+
+/// Returns a hidden list of the sections that a page has lost, or nothing if it has lost none.
+pub(crate) fn sections(path: &str) -> String {
+    let items = items(path);
+    if items.is_empty() { items } else { format!("<ul id=\"moved\" hidden>\n{items}</ul>\n") }
 }
 
 #[cfg(test)]
@@ -59,17 +44,52 @@ mod tests {
     use crate::markdown::headings_of;
     use crate::{find, source};
 
+    fn has_place(link: &str) -> bool {
+        let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let text = source(if file == "../CHANGELOG.md" { "changelog.md" } else { file });
+        text.is_some_and(|text| {
+            anchor.is_empty() || headings_of(text).iter().any(|heading| heading.id == anchor)
+        })
+    }
+
     #[test]
     fn each_old_address_links_to_a_section_that_exists() {
-        for (old, new) in MOVED {
-            let (file, anchor) = new.split_once('#').unwrap_or((new, ""));
-            let headings = headings_of(source(file).unwrap_or_else(|| panic!("{old}: there is no {file}")));
-            assert!(anchor.is_empty() || headings.iter().any(|heading| heading.id == anchor), "{new}");
+        assert_eq!(lines().count(), MOVED.lines().count());
+        for (old, new) in lines() {
+            assert!(has_place(new), "{old}: there is no {new}");
             let (path, section) = old.split_once('#').unwrap_or((old, ""));
+            assert!(!has_place(&format!("{path}.md#{section}")), "{old} still exists");
             let html = String::from_utf8(find(path, "").unwrap().body.into_owned()).unwrap();
             let link =
                 format!("data-section=\"{section}\" href=\"{}\"", target_of("README.md", new).unwrap());
             assert!(html.contains(&link), "{old}: {html}");
         }
+    }
+
+    /// Each line of the file has a page and its sections. The steps are those of `site.js`.
+    #[test]
+    fn each_address_of_0_6_leads_to_a_section_that_exists() {
+        let moved = |address: &str| lines().find(|(old, _)| *old == address).map(|(_, new)| new.to_owned());
+        for line in include_str!("../tests/addresses-0.6.0.txt").lines() {
+            let (page, sections) = line.split_once(' ').unwrap_or((line, ""));
+            let new_page = moved(page).unwrap_or(format!("{page}.md"));
+            assert!(has_place(&new_page), "{page}");
+            for section in sections.split_whitespace() {
+                let link =
+                    moved(&format!("{page}#{section}")).unwrap_or_else(|| match new_page.contains('#') {
+                        true => new_page.clone(),
+                        false => format!("{new_page}#{section}"),
+                    });
+                assert!(has_place(&link), "{page}#{section} leads to {link}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_page_that_has_lost_sections_stays_and_lists_them_hidden() {
+        let html = String::from_utf8(find("backup", "").unwrap().body.into_owned()).unwrap();
+        assert!(html.contains("<h1 id=\"backups\">") && html.contains("<ul id=\"moved\" hidden>"), "{html}");
+        assert!(!html.contains("data-section=\"\""), "{html}");
+        assert_eq!(sections("jobs"), "");
     }
 }

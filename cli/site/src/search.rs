@@ -261,9 +261,9 @@ mod tests {
     fn questions_of_users_lead_to_the_section_with_the_answer() {
         for (text, section) in [
             ("backup", "/docs/backup#create-a-backup"),
-            ("how do I restore a cluster", "/docs/backup#restore-a-backup"),
+            ("how do I restore a cluster", "/docs/outage#restore-from-a-state-file"),
             ("rolling upgrade", "/docs/upgrades#rolling-upgrade"),
-            ("docker compose", "/docs/from-compose#deploy-a-docker-compose-project"),
+            ("docker compose", "/docs/projects#deploy-a-compose-project"),
             ("OOM", "/docs/apps#out-of-memory"),
             ("Memory limit exceeded", "/docs/apps#out-of-memory"),
             ("clusterctl exec", "/docs/commands#clusterctl-exec"),
@@ -281,14 +281,14 @@ mod tests {
             ("troubleshooting", "/docs/troubleshooting#"),
             ("rollback", "/docs/deployments#"),
             ("backup", "/docs/backup#"),
-            ("service discovery", "/docs/service-discovery#"),
+            ("service discovery", "/docs/networking#"),
             ("permissions", "/docs/access-control#"),
-            ("alert", "/docs/alerts#"),
-            ("CI", "/docs/ci#"),
-            ("redirect", "/docs/route-rules#"),
-            ("password", "/docs/route-rules#"),
+            ("alert", "/docs/monitoring#"),
+            ("CI", "/docs/production#"),
+            ("redirect", "/docs/load-balancing#"),
+            ("password", "/docs/load-balancing#"),
             ("database", "/docs/databases#"),
-            ("sbatch", "/docs/from-slurm#"),
+            ("sbatch", "/docs/slurm#"),
         ] {
             let sections = found(&INDEX, text);
             assert!(sections.first().is_some_and(|first| first.starts_with(page)), "{text}: {sections:?}");

@@ -29,9 +29,12 @@ nameCells();
 updateTabStops();
 addEventListener("resize", updateTabStops);
 
-// A page that has moved lists its new address first, and then those of sections that went elsewhere.
+// A page lists the new addresses of its sections that went elsewhere. If the whole page has moved, one link has no section.
 const moved = [...document.querySelectorAll("#moved a")];
-if (moved.length > 0) {
-  const section = moved.find((link) => `#${link.dataset.section}` === location.hash);
-  location.replace(section?.href ?? moved[0].href + (moved[0].hash ? "" : location.hash));
+const movedSection = moved.find((link) => `#${link.dataset.section}` === location.hash);
+const movedPage = moved.find((link) => link.dataset.section === "");
+if (movedSection) {
+  location.replace(movedSection.href);
+} else if (movedPage) {
+  location.replace(movedPage.href + (movedPage.hash ? "" : location.hash));
 }

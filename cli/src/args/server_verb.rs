@@ -23,7 +23,7 @@ Example:
   on 10.0.0.2: clusterctl master --name m2 --data-dir m2 --join 10.0.0.1:5050 --token TOKEN \\
       --http 10.0.0.2:8080 --rpc 10.0.0.2:5050 --dns 10.0.0.2:8053
   on 10.0.0.3: the same with m3, 10.0.0.3 and another token
-The first master prints the tokens; `clusterctl tokens create master` creates more.
+In a terminal the first master prints the tokens; `clusterctl tokens create master` creates more.
 
 A restarted master continues with the log in its data directory and ignores --bootstrap and --join.
 A master that lost its data directory joins again under its old name and replaces the old member.")]

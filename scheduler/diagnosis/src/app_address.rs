@@ -81,9 +81,8 @@ pub fn address_notes(address: &str, srv_record: Option<&str>, assumed_port: Opti
     let ports = if address.contains(':') { "" } else { ", each task at its own port" };
     let condition = assumed_port.map_or_else(String::new, |port| format!(" if it listens on `{port}`"));
     let reached = format!("Other tasks reach it at `{address}`{ports}{condition}.");
-    let changes = srv_record.map(|record| {
-        format!("Ports change: see `{record}` (SRV) and `/docs/service-discovery#which-port`.")
-    });
+    let changes = srv_record
+        .map(|record| format!("Ports change: see `{record}` (SRV) and `/docs/networking#which-port`."));
     std::iter::once(reached).chain(changes).collect()
 }
 
@@ -250,8 +249,7 @@ mod tests {
     #[test]
     fn one_or_two_short_lines_say_how_an_app_is_reached() {
         let srv_record = "_web._tcp.marathon.mesos";
-        let changes =
-            "Ports change: see `_web._tcp.marathon.mesos` (SRV) and `/docs/service-discovery#which-port`.";
+        let changes = "Ports change: see `_web._tcp.marathon.mesos` (SRV) and `/docs/networking#which-port`.";
         for (address, is_dynamic, port, expected) in [
             ("web:8080", false, None, "Other tasks reach it at `web:8080`."),
             (
@@ -266,7 +264,7 @@ mod tests {
             let expected = if is_dynamic { vec![expected, changes] } else { vec![expected] };
             assert_eq!(notes, expected);
         }
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/service-discovery.md");
-        assert!(std::fs::read_to_string(page).unwrap().contains("\n## Which port\n"));
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/networking.md");
+        assert!(std::fs::read_to_string(page).unwrap().contains("\n### Which port\n"));
     }
 }

@@ -22,8 +22,16 @@ const SERVICES: [&str; 2] = ["gantry-master.service", "gantry-agent.service"];
 /// Type of the segment of a program that names its dynamic linker (`PT_INTERP` in `elf.h`).
 const LINKER_SEGMENT: usize = 3;
 /// Pages that the package contains, for the times when no master serves them.
-const DOCUMENTS: [&str; 6] =
-    ["backup.md", "cluster.md", "high-availability.md", "security.md", "troubleshooting.md", "upgrades.md"];
+const DOCUMENTS: [&str; 8] = [
+    "backup.md",
+    "cluster.md",
+    "failures.md",
+    "machines.md",
+    "outage.md",
+    "security.md",
+    "troubleshooting.md",
+    "upgrades.md",
+];
 
 /// The directory with the packages of npm that the web UI has built in, and their names, versions and licences.
 const VENDOR: &str = "scheduler/ui/vendor";

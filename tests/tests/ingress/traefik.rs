@@ -1,5 +1,5 @@
 //! The same labels and requests through Traefik and through an ingress. The client and the app must see the same, apart from what
-//! `docs/route-rules.md` lists.
+//! `docs/migration.md` lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! `docs/rest-api.md` and the READMEs of the examples, on three machines from `init`.
+//! `docs/connect.md` and the READMEs of the examples, on three machines from `init`.
 
 use anyhow::{Context, ensure};
 use gantry_tests::{SshMachines, on_ssh_machines};
@@ -11,9 +11,12 @@ use crate::documentation::import_busybox;
 
 const PROGRAMS: &str = "target/x86_64-unknown-linux-gnu/debug";
 
-/// Returns all blocks of commands in a document.
-fn commands<const N: usize>(file: &str) -> anyhow::Result<[String; N]> {
+/// Returns all blocks of commands in a document, or with `FILE#HEADING` those from that heading on.
+fn commands<const N: usize>(place: &str) -> anyhow::Result<[String; N]> {
+    let (file, heading) = place.split_once('#').unwrap_or((place, ""));
     let text = std::fs::read_to_string(root().join(file))?;
+    let (_, text) =
+        text.split_once(&format!("# {heading}")).with_context(|| format!("there is no {place}"))?;
     let blocks = text.split("```").filter_map(|block| block.strip_prefix("sh\n").map(str::to_owned));
     Vec::from_iter(blocks)
         .try_into()
@@ -46,7 +49,8 @@ fn posted_apps_resolve_everywhere_and_the_examples_run_as_written() -> anyhow::R
         let _image = import_busybox("busybox")?;
         machines.shell("for name in m1 m2 m3; do docker save busybox | ssh $name docker load; done")?;
 
-        let [init, env, post, deploy, dig, resolve, remove, post_ps_lite] = commands("docs/rest-api.md")?;
+        let [init, env, post, deploy, dig, resolve, remove, post_ps_lite] =
+            commands("docs/connect.md#Post apps with curl")?;
         machines.on("m2", "systemctl stop systemd-resolved")?;
         assert_fails(machines, &init, "--host-dns needs systemd-resolved");
         machines.on("m2", "systemctl start systemd-resolved")?;

@@ -1,4 +1,4 @@
-//! A running cluster goes over to TLS, one process after the other, as `docs/certificates.md` says. No task may notice it, and
+//! A running cluster goes over to TLS, one process after the other, as `docs/access-control.md` says. No task may notice it, and
 //! afterwards strangers are refused.
 
 use std::io::{Read, Write};

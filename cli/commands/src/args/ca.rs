@@ -10,7 +10,7 @@ pub enum CaVerb {
     /// Create the CA of a running cluster that has none. Nothing stops, and connections stay as they are.
     #[command(
         after_help = "Example:\n  clusterctl ca init\n\nThen give each machine a token and restart it, one at a \
-                            time. See /docs/certificates on any master."
+                            time. See /docs/access-control#enable-tls-on-a-running-cluster on any master."
     )]
     Init,
     /// Show the certificate of the CA and its fingerprint.

@@ -19,7 +19,7 @@ const UNIT: &str = "gantry-dns.service";
 pub(super) fn check() -> anyhow::Result<()> {
     ensure!(
         systemctl(&["--quiet", "is-active", "systemd-resolved"]).is_ok(),
-        "systemd-resolved does not run on this machine; /docs/dns#external-names covers other resolvers"
+        "systemd-resolved does not run on this machine; /docs/configuration#external-names covers other resolvers"
     );
     Ok(())
 }
@@ -39,7 +39,7 @@ pub(super) fn install() -> anyhow::Result<()> {
         .context("the agent has not joined a cluster; `journalctl -u gantry-agent -n 20` shows why")?;
     let Some(IpAddr::V4(resolver)) = resolver.filter(IpAddr::is_loopback) else {
         bail!(
-            "the agent has no resolver on loopback; /docs/dns#external-names shows how to ask the masters instead"
+            "the agent has no resolver on loopback; /docs/configuration#external-names shows how to ask the masters instead"
         )
     };
     let unit = include_str!("gantry-dns.service")

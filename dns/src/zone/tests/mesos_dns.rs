@@ -1,5 +1,5 @@
 //! Compares the zone with Mesos-DNS: with its own test vectors, with records of the running program, and with
-//! each rule of the reference. docs/compatibility-dcos.md lists where Gantry differs, and mesos-dns.md the cases that no
+//! each rule of the reference. docs/compatibility.md lists where Gantry differs, and mesos-dns.md the cases that no
 //! cluster of Gantry can be in.
 
 use serde_json::Value;

@@ -68,7 +68,10 @@ pub(crate) fn damaged(detail: &str) -> io::Error {
     let detail: Vec<&str> = detail.split_whitespace().take(24).collect();
     io::Error::new(
         ErrorKind::InvalidData,
-        format!("the repository is damaged (see /docs/backup#repair): {}", detail.join(" ")),
+        format!(
+            "the repository is damaged (see /docs/backup#check-and-repair-the-repository): {}",
+            detail.join(" ")
+        ),
     )
 }
 

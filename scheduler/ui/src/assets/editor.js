@@ -68,7 +68,7 @@ function replacement(text) {
 const OF_DOCKER = [
   [
     /(^|[{,])\s*"?services"?\s*:/m,
-    'This is a Compose file. Deploy it with "clusterctl compose up": see /docs/from-compose.',
+    'This is a Compose file. Deploy it with "clusterctl compose up": see /docs/projects.',
   ],
   [/^\s*(\$ )?(sudo )?docker /, 'This is a Docker command. /docs/apps#a-container shows how to define a container.'],
 ];

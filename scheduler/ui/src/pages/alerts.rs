@@ -35,7 +35,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         (Masthead::named("Alerts").with_tools(buttons(context.principal, &[new_silence(), new_channel()])))
         section data-key="channels" {
             @if list.channels.is_empty() {
-                (empty("No channels yet", html! { "Get notified when something breaks. " a href="/docs/alerts" { "Alerts" } }))
+                (empty("No channels yet", html! { "Get notified when something breaks. " a href="/docs/monitoring#alerts" { "Alerts" } }))
             } @else {
                 (table(&columns, list.channels.iter().map(|channel| channel_row(context, channel))))
             }

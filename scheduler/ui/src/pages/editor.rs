@@ -56,7 +56,7 @@ pub(super) fn app_page(context: &PageContext<'_>, path: Option<&str>) -> Page {
             let other = if example == CONTAINER { COMMAND } else { CONTAINER };
             let url = format!("/ui/new-app?{}", context.query.with("example", Some(other)));
             others = html! {
-                " Start from " a href=(url) { "a " (other) } ". " a href="/docs/from-compose" { "From Docker Compose" } "."
+                " Start from " a href=(url) { "a " (other) } ". " a href="/docs/projects" { "From Docker Compose" } "."
             };
             let group = context.query.get("group").unwrap_or(context.principal.token_group.as_str());
             let document = new_app(context.state, group, example == CONTAINER);

@@ -25,7 +25,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
                 (heading.with_tools(enable.render(context.principal)))
                 section {
                     (empty("The cluster network is off", html! {
-                        "With it, containers reach each other by name on any machine. " a href="/docs/networking" { "How it works" }
+                        "With it, containers reach each other by name on any machine. " a href="/docs/networking#the-cluster-network" { "How it works" }
                     }))
                 }
             }

@@ -82,7 +82,7 @@ fn workloads(context: &PageContext<'_>, status: &ClusterStatus) -> Markup {
                 (workload_table(context, "", &all[..all.len().min(WORKLOADS_MAX)]))
             } @else if jobs == 0 {
                 (empty("There are no apps yet", html! {
-                    a href="/docs/from-compose" { "Deploy a Compose file" } ", or " a href="/ui/new-app" { "an image" } "."
+                    a href="/docs/projects" { "Deploy a Compose file" } ", or " a href="/ui/new-app" { "an image" } "."
                 }))
             }
             @if all.len() > WORKLOADS_MAX { p { a href="/ui/apps" { "All " (status.apps) " apps" } } }

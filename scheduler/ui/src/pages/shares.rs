@@ -148,7 +148,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             @if quotas.is_empty() {
                 (empty("No quotas yet", html! {
                     "A quota guarantees a group resources, or caps its usage. "
-                    a href="/docs/priorities#quotas" { "How quotas work" }
+                    a href="/docs/sharing#quotas" { "How quotas work" }
                 }))
             } @else {
                 (quota_table(shown.items, &capacity, Some(context)))

@@ -272,6 +272,6 @@ mod tests {
     fn commands_in_sentences_are_code() {
         let text = sentence("it is gone; `clusterctl agents remove <x>` forgets it").into_string();
         assert_eq!(text, "it is gone; <code>clusterctl agents remove &lt;x&gt;</code> forgets it");
-        assert_eq!(sentence("see `/docs/ui`").into_string(), "see <a href=\"/docs/ui\">/docs/ui</a>");
+        assert_eq!(sentence("see `/docs/logs`").into_string(), "see <a href=\"/docs/logs\">/docs/logs</a>");
     }
 }
