@@ -147,7 +147,7 @@ const RUN_PRIVATE: Line = line(
     Effect::None,
 );
 
-pub(super) static ACTIONS: [Action; 23] = [
+pub(super) static ACTIONS: [Action; 24] = [
     action("release", &[RELEASE], &[]),
     action("move", &[MOVE], &[]),
     action("rollback", &[NOTE_RELEASE, RELEASE, line(ROLLBACK, Effect::Rollback)], &[]),
@@ -183,6 +183,7 @@ pub(super) static ACTIONS: [Action; 23] = [
     action("protect", &[PROTECTED], &[]),
     action("schedule", &[SCHEDULE], &[line("clusterctl compose up --remove-orphans", Effect::None)]),
     action("resume", &[RESUME], &[]),
+    action("colleagues", &[line("colleagues", Effect::None)], &[]),
     action("spare-capacity", &[ELASTIC, SWEEP], &[HISTORY]),
     action("replace", &[REPLACE], &[SECOND_USER]),
     // A round with this step begins with a cluster of the last release.
