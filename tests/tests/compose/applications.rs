@@ -161,8 +161,26 @@ fn prometheus_gets_its_configuration_and_an_exporter_on_each_machine() -> anyhow
         let file = monitor.directory.join("prometheus.yml");
         fs::write(&file, fs::read_to_string(&file)?.replace("machines", "nodes"))?;
         assert_eq!(replaced_by(&monitor.cluster, || monitor.run(&["up"]))?, ["/prometheus/prometheus"]);
-        scrapes(monitor.ip(0), "nodes")
+        scrapes(monitor.ip(0), "nodes")?;
+
+        fs::write(&file, manuals_scrape_job("tasks.node_exporter", 9100)?)?;
+        monitor.run(&["up"])?;
+        let targets = format!("http://{}:9090/api/v1/targets", monitor.ip(0));
+        wait_until("a target on each machine", || {
+            let answer = curl(&targets, &[])?;
+            ensure!(answer.matches(r#""health":"up""#).count() == MACHINES.len(), "{answer}");
+            Ok(())
+        })
     })
+}
+
+/// Returns the manual's configuration that discovers each container of a service, for another name and port.
+fn manuals_scrape_job(name: &str, port: u16) -> anyhow::Result<String> {
+    let page = fs::read_to_string(cargo::root().join("docs/monitoring.md"))?;
+    let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("text\n"));
+    let job = blocks.find(|block| block.contains("dns_sd_configs")).context("the manual has no such job")?;
+    let job = job.replace("tasks.web", name).replace("8000", &port.to_string());
+    Ok(format!("global: {{scrape_interval: 1s}}\n{job}"))
 }
 
 fn stores_a_note(site: &str, more: &[String]) -> anyhow::Result<()> {
