@@ -1,7 +1,7 @@
 //! Finds the problems of jobs: skipped starts, failed runs, and runs that wait.
 
 use base::time::Timestamp;
-use spec::job::ConcurrencyPolicy;
+use spec::job::{ConcurrencyPolicy, Job};
 use state::{Condition, Eviction, JobEntry, Run, RunOutcome, SkippedStarts, State, StopReason};
 
 use super::{ClusterView, EXPECTED_MILLIS, Problem, ProblemCause, ProblemKind, Severity};
@@ -16,11 +16,7 @@ pub(super) fn job_problems(
     entry: &JobEntry,
 ) -> Vec<Problem> {
     let id = &entry.job.id;
-    // Whoever starts a run by hand gets its result, and nobody else has to act on it.
-    let starts_by_itself = !entry.job.schedules.is_empty()
-        || !entry.job.dependencies.is_empty()
-        || state.dependents.contains_key(id);
-    let failure = if starts_by_itself { job_failure(state, entry) } else { None };
+    let failure = if runs_unattended(state, &entry.job) { job_failure(state, entry) } else { None };
     let failure = failure.map(|(reason, since)| (Severity::Warning, reason, since));
     let waiting = || {
         let is_late = |at: Timestamp| now.millis_since(at) >= EXPECTED_MILLIS;
@@ -67,6 +63,18 @@ pub(super) fn job_problems(
     let of_runs =
         of_runs.map(|(severity, reason, since)| problem(ProblemCause::Job, severity, reason, since));
     skipped.into_iter().chain(of_runs).collect()
+}
+
+/// Whether the masters start a job or its successors, so that nobody is waiting for the result. Whoever starts a run by hand gets its
+/// result, and nobody else has to act on a failure.
+fn runs_unattended(state: &State, job: &Job) -> bool {
+    let is_in_pipeline = !job.dependencies.is_empty() || state.dependents.contains_key(&job.id);
+
+    let hook_job = state.certificates.ingress.hook_job.as_ref();
+    let dns_job = state.certificates.acme.as_ref().and_then(|acme| acme.settings.dns_job.as_ref());
+    let serves_ingress = [hook_job, dns_job].contains(&Some(&job.id));
+
+    !job.schedules.is_empty() || is_in_pipeline || serves_ingress
 }
 
 /// Returns how a job fails, and since when: its latest run has failed, or a run is started again after a failure and is not

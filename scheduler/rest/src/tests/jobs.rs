@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::Request;
-use base::ids::RunId;
+use base::ids::{JobId, RunId};
 use serde_json::{Value, json};
 use spec::wire::{AgentInfo, TaskState};
-use state::{Command, GangPlacement, InstancePlace, JobCommand, Outcome, RunPlacement};
+use state::{
+    AcmeSettings, CertificateCommand, Command, GangPlacement, IngressSettings, InstancePlace, JobCommand,
+    Outcome, RunPlacement,
+};
 
 use super::apps::contains;
 use super::{TestMaster, TestResponse, info, others_wait, soon};
@@ -445,6 +448,33 @@ async fn the_status_of_the_cluster_names_a_scheduled_job_until_a_run_succeeds() 
         assert_eq!(status["problems"].as_array().map(Vec::len), Some(listed_while_running));
         master.report(&task, TaskState::Finished).await;
         assert_eq!(master.get("/v1/status").await.expect(200)["problems"], json!([]));
+    }
+}
+
+#[tokio::test]
+async fn a_failed_run_is_a_problem_only_if_the_masters_start_its_job() {
+    let hook = |job: &str| {
+        CertificateCommand::SetIngress(IngressSettings {
+            hook_job: JobId::parse(job).ok(),
+            ..Default::default()
+        })
+    };
+    let dns = |job: &str| {
+        CertificateCommand::SetAcme(Some(AcmeSettings {
+            dns_job: JobId::parse(job).ok(),
+            ..Default::default()
+        }))
+    };
+    for (settings, expected) in [(hook("a"), true), (hook("b"), false), (dns("a"), true), (dns("b"), false)] {
+        let mut master = TestMaster::with_jobs(&[job("a"), job("b")]).await;
+        master.propose(Command::Certificates(settings.clone())).await;
+        master.post("/v1/jobs/a/runs", json!({})).await.expect(201);
+        let task = master.place_run().await;
+        master.report(&task, TaskState::Failed).await;
+
+        let status = master.get("/v1/status").await.expect(200);
+        let is_listed = status["problems"].as_array().unwrap().iter().any(|problem| problem["kind"] == "job");
+        assert_eq!(is_listed, expected, "{settings:?}: {status}");
     }
 }
 
