@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use base::cold::ColdSort;
 use base::ids::{JobId, RunId};
 use base::time::Timestamp;
-use state::{EndedRun, EndedRuns, JobEntry, RunInfo, RunOutcome, State};
+use state::{EndedRun, JobEntry, RunInfo, RunOutcome, State};
 
 /// What has become of a dependent job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -151,11 +151,7 @@ impl<'s> PipelineWalk<'s> {
         since: Timestamp,
         runs: &[&RunInfo],
     ) -> Result<PipelinePart, PipelineBlock> {
-        let is_cut = |kept: &EndedRuns| {
-            kept.count > kept.latest.len() as u64
-                && kept.latest.back().is_some_and(|run| run.info.created_at > since)
-        };
-        if is_cut(&entry.successes) || is_cut(&entry.failures) {
+        if entry.successes.may_lack_runs_after(since) || entry.failures.may_lack_runs_after(since) {
             return Err(PipelineBlock::Forgotten);
         }
         let next = runs.iter().find(|run| run.created_at > since);

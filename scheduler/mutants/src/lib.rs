@@ -199,6 +199,8 @@ pub enum Mutant {
     ResumeLatestDefinition,
     /// The change of a job is not recorded, so failed indexes are repeated with a colleague's definition.
     MissJobChange,
+    /// A colleague's runs displace a person's last run from their job.
+    DisplaceLastRun,
     /// An elastic run starts with whatever it has, also below its minimum.
     ShrinkBelowMinimum,
     /// An elastic run takes spare capacity beyond the maximum of its group.

@@ -74,9 +74,9 @@ pub(crate) const JOB_RUNS_MAX: usize = 1000;
 /// Ended runs that are kept of a job: as many successful ones, and as many others.
 pub(crate) const RUNS_KEPT_MAX: usize = 20;
 
-/// Further ended runs that are kept of a job because their checkpoints can still be resumed. Each has its definition. The oldest goes
-/// first, and its checkpoint can then only be fetched.
-pub(crate) const RESUMABLE_RUNS_MAX: usize = 200;
+/// Further ended runs that are kept of a job because somebody may go on with them: those that can be resumed, and each person's last
+/// one. The oldest goes first, and its checkpoint can then only be fetched.
+pub(crate) const OLDER_RUNS_MAX: usize = 200;
 
 /// Number of the latest changes of its size that an elastic run keeps.
 pub(crate) const SIZE_CHANGES_KEPT_MAX: usize = 200;

@@ -124,6 +124,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::ResolveUnseen), 20),
     (SimMutant::Master(MasterMutant::ChargeLastDay), 5),
     (SimMutant::Master(MasterMutant::MissJobChange), 5),
+    (SimMutant::Master(MasterMutant::DisplaceLastRun), 10),
     (SimMutant::Master(MasterMutant::ReuseRunNumber), 1),
     (SimMutant::Master(MasterMutant::CollectUsedTree), 5),
     (SimMutant::Master(MasterMutant::AcceptStaleCheckpoint), 5),

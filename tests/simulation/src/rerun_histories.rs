@@ -17,8 +17,9 @@ use state::{
 
 const JOB: &str = "sweep";
 const PEOPLE: [&str; 2] = ["ann", "bob"];
-/// Each step ends at most one run, and the job keeps all of so many.
 const STEPS: usize = 20;
+/// More runs than a job keeps in a row.
+const MANY_RUNS: usize = 25;
 
 /// Runs the history of a seed.
 pub(crate) fn run(seed: u64) -> Result<(), String> {
@@ -47,6 +48,9 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
             Outcome::RunStarted { id } if !is_replaced => {
                 cluster.run_job(JobCommand::Stop { run: id, reason: StopReason::Requested });
                 last_runs.insert(person, version);
+                if rng.u32(..5) == 0 {
+                    run_many_times(&mut cluster, person)?;
+                }
             }
             Outcome::Refused(_) if is_replaced => {}
             outcome => {
@@ -57,6 +61,18 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         }
     }
     crate::replay::check(State::default(), &mut cluster)
+}
+
+fn run_many_times(cluster: &mut TestState, person: &str) -> Result<(), String> {
+    for _ in 0..MANY_RUNS {
+        cluster.advance(1_000);
+        let outcome = request(cluster, person, RunRequest::of(job_id(JOB)).into());
+        let Outcome::RunStarted { id } = outcome else {
+            return Err(format!("{person} cannot run the job: {outcome:?}"));
+        };
+        cluster.run_job(JobCommand::Stop { run: id, reason: StopReason::Requested });
+    }
+    Ok(())
 }
 
 fn add_token(cluster: &mut TestState, name: &str) {

@@ -163,6 +163,37 @@ fn failed_indexes_are_repeated_with_an_operators_fix_but_not_with_a_colleagues_j
 }
 
 #[test]
+fn a_persons_last_run_stays_however_often_a_colleague_uses_the_name() {
+    let mut lab = Lab::new();
+    let start_and_stop = |lab: &mut Lab, name: &str| {
+        let run = lab.start(name);
+        lab.by(name, JobCommand::Stop { run: run.clone(), reason: StopReason::Requested }).unwrap();
+        run
+    };
+    let her_array = || json!({"array": {"indexes": "0-1"}});
+    lab.save("ann", her_array(), json!({"cmd": "hers"})).unwrap();
+    start_and_stop(&mut lab, "ann");
+    let her_last = start_and_stop(&mut lab, "ann");
+    let after_hers = lab.test.state.now;
+    lab.save("bob", json!({"array": {"indexes": "5-9"}}), json!({"cmd": "his"})).unwrap();
+    for _ in 0..2 * RUNS_KEPT_MAX {
+        start_and_stop(&mut lab, "bob");
+    }
+
+    let kept = &lab.test.state.jobs[&job_id("train")].failures;
+    assert_eq!(kept.latest.len(), RUNS_KEPT_MAX + 1);
+    assert_eq!(kept.latest[RUNS_KEPT_MAX].info.id, her_last);
+    assert!(kept.may_lack_runs_after(after_hers), "his first runs are gone");
+    assert!(!kept.may_lack_runs_after(lab.test.state.now));
+
+    let rerun = |definition| RunRequest { only_failed: true, definition, ..RunRequest::of(job_id("train")) };
+    assert!(lab.by("ann", rerun(None).into()).unwrap_err().contains("changed by bob"));
+    let hers = job("train", her_array(), json!({"cmd": "hers"}));
+    let run = lab.by("ann", rerun(Some(hers)).into()).unwrap().unwrap();
+    assert_eq!(lab.test.state.runs[&run].info.array.as_ref().unwrap().pending(), 2);
+}
+
+#[test]
 fn a_run_whose_token_is_gone_can_be_resumed_with_another() {
     let mut lab = Lab::new();
     lab.train("ann", "hers");

@@ -552,13 +552,18 @@ impl ApplyContext<'_> {
         if let (Some(planned_for), Some(earlier)) = (run.info.planned_for, &run.info.waited_for) {
             self.skip_starts(job, MissedStarts::at(planned_for), Some(earlier.clone()));
         }
+
+        let mut needed = resumable;
+        if since_0_7 && !mutants::is_enabled(mutants::Mutant::DisplaceLastRun) {
+            needed.extend(self.state.last_run_of_each_person(job));
+        }
         let last_success = self.state.last_success(job);
         if let Some(entry) = self.state.jobs.get_mut(job).map(Arc::make_mut) {
             let runs = match outcome {
                 RunOutcome::Succeeded => &mut entry.successes,
                 RunOutcome::Failed | RunOutcome::Stopped(_) => &mut entry.failures,
             };
-            runs.add_and_keep(ended, &resumable);
+            runs.add_and_keep(ended, &needed);
         }
         self.state.index_job_use(job);
         self.state.update_dependents(job, last_success);

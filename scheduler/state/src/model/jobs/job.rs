@@ -19,7 +19,7 @@ use spec::task::image::ImagePin;
 use spec::wire::{TaskState, TotalUse};
 use uuid::Uuid;
 
-use crate::limits::{ATTEMPTS_KEPT_MAX, RESUMABLE_RUNS_MAX, RUNS_KEPT_MAX};
+use crate::limits::{ATTEMPTS_KEPT_MAX, OLDER_RUNS_MAX, RUNS_KEPT_MAX};
 use crate::model::stored_map::stored_map;
 use crate::model::tasks::instance_ids::{instances_between, nth_instance};
 use crate::model::{ArrayProgress, Eviction, Gang, MissedStarts, Submitter};
@@ -109,7 +109,7 @@ pub struct DependencyProgress {
 pub struct EndedRuns {
     /// Number of such runs since the job was created.
     pub count: u64,
-    /// The latest of them, the newest first: `RUNS_KEPT_MAX`, and older ones that can be resumed.
+    /// The latest of them, the newest first: `RUNS_KEPT_MAX`, and older ones that somebody may go on with.
     pub latest: Vector<Arc<EndedRun>>,
 }
 
@@ -419,14 +419,20 @@ impl EndedRuns {
         self.add_and_keep(run, &BTreeSet::new());
     }
 
-    /// Adds a run. The oldest ones go, except those that are `resumable`.
-    pub(crate) fn add_and_keep(&mut self, run: Arc<EndedRun>, resumable: &BTreeSet<RunId>) {
+    /// Adds a run. The oldest ones go, except those that are still `needed`.
+    pub(crate) fn add_and_keep(&mut self, run: Arc<EndedRun>, needed: &BTreeSet<RunId>) {
         self.count += 1;
         self.latest.push_front(run);
         if self.latest.len() > RUNS_KEPT_MAX {
             let older = self.latest.split_off(RUNS_KEPT_MAX).into_iter();
-            self.latest.extend(older.filter(|run| resumable.contains(&run.info.id)).take(RESUMABLE_RUNS_MAX));
+            self.latest.extend(older.filter(|run| needed.contains(&run.info.id)).take(OLDER_RUNS_MAX));
         }
+    }
+
+    /// Whether a run that was created after this time may be missing. Only the first `RUNS_KEPT_MAX` have no gaps between them.
+    pub fn may_lack_runs_after(&self, time: Timestamp) -> bool {
+        let oldest_in_a_row = self.latest.iter().take(RUNS_KEPT_MAX).next_back();
+        self.count > self.latest.len() as u64 && oldest_in_a_row.is_some_and(|run| run.info.created_at > time)
     }
 }
 

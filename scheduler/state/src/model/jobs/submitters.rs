@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::ids::{GroupId, JobId, Owner};
+use base::ids::{GroupId, JobId, Owner, RunId};
 
 use crate::model::{Requester, State, Task};
 
@@ -75,6 +75,22 @@ impl State {
         let own = active.chain(ended).filter(|run| run.submitter.is(client));
         let last_start = own.map(|run| run.created_at).max()?;
         (entry.changed_at > last_start).then_some(&entry.saved_by)
+    }
+
+    /// Returns the last ended run of each submitter of a job who still has a token. The job keeps these however often colleagues use
+    /// its name, because `--failed` and [`Self::job_replaced_by`] go by them.
+    pub(crate) fn last_run_of_each_person(&self, job: &JobId) -> Vec<RunId> {
+        let Some(entry) = self.job(job) else { return Vec::new() };
+
+        let mut seen = BTreeSet::new();
+        let mut last_runs = Vec::new();
+        for run in entry.ended_runs() {
+            let name = &run.info.submitter.name;
+            if self.access.tokens.contains_key(name) && seen.insert(name) {
+                last_runs.push(run.info.id.clone());
+            }
+        }
+        last_runs
     }
 
     /// Returns who has submitted an active run; `None` for an app, or if nobody is recorded.
