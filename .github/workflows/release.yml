@@ -1,4 +1,4 @@
-# Drafts a release for a tag such as v0.7.0. Each program is built on its own kind of machine. The draft appears as soon as those for
+# Drafts a release for a tag such as v0.8.0. Each program is built on its own kind of machine. The draft appears as soon as those for
 # Linux are built, and the clients for macOS are added to it if their build succeeds. `.ci/release` has the steps.
 name: Release
 on:

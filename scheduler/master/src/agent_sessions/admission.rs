@@ -239,7 +239,8 @@ mod tests {
     #[test]
     fn the_version_of_an_agent_says_which_tasks_it_can_run() {
         for (protocol, version, expected) in [
-            (VERSION, "0.7.0", "0.7.0"),
+            (VERSION, "0.8.0", "0.8.0"),
+            (spec::wire::VERSION_0_7, "0.7.0", "0.7.0+protocol.12"),
             (spec::wire::VERSION_0_6, "0.6.0", "0.6.0+protocol.11"),
             (spec::wire::VERSION_0_5, "0.5.0", "0.5.0+protocol.10"),
             (spec::wire::VERSION_0_4, "0.4.0", "0.4.0+protocol.9"),

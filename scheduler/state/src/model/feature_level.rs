@@ -44,8 +44,10 @@ impl FeatureLevel {
     pub const LEVEL_18: Self = Self(18);
     /// Version 0.7.
     pub const LEVEL_19: Self = Self(19);
+    /// Version 0.8.
+    pub const LEVEL_20: Self = Self(20);
     /// The newest level that this version reads.
-    pub const NEWEST: Self = Self::LEVEL_19;
+    pub const NEWEST: Self = Self::LEVEL_20;
 
     /// Returns the level with this number, unless it is newer than this version.
     pub(crate) fn from_number(number: u16) -> Option<Self> {
@@ -91,7 +93,7 @@ impl FeatureLevel {
         self >= Self::LEVEL_18
     }
 
-    /// Whether masters have what 0.7 adds.
+    /// Whether masters have what 0.7 added.
     pub fn since_0_7(self) -> bool {
         self >= Self::LEVEL_19
     }

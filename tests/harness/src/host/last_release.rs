@@ -8,8 +8,8 @@ use anyhow::Context;
 
 use crate::cargo::{self, cargo, run_command};
 
-/// The commit of 0.6.0.
-const COMMIT: &str = "0f462829d";
+/// The commit of 0.7.0.
+const COMMIT: &str = "226dc531c";
 
 /// Returns the `clusterctl` in `GANTRY_OLD_PROGRAM`, or else that of the last release. The first call builds it from git's history,
 /// so it must come before a test enters its namespaces.

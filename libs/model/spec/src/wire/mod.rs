@@ -69,7 +69,9 @@ pub use restarts::*;
 pub use rights::{TaskRights, TaskSecret};
 
 /// Version of this protocol.
-pub const VERSION: u16 = 12;
+pub const VERSION: u16 = 13;
+/// Version that release 0.7 speaks.
+pub const VERSION_0_7: u16 = 12;
 /// Version that release 0.6 speaks.
 pub const VERSION_0_6: u16 = 11;
 /// Version that release 0.5 speaks.
