@@ -25,6 +25,8 @@ pub struct StateContext<'s> {
     pub features: &'s Features,
     /// Whether apps keep their number of instances if their documents name none.
     pub keeps_instances: bool,
+    /// Whether they keep the fields that Marathon doesn't have, which the client was not shown.
+    pub keeps_extensions: bool,
     /// Whether pods count as apps.
     pub takes_pods: bool,
 }
@@ -56,6 +58,10 @@ impl DocumentContext for StateContext<'_> {
 
     fn keeps_instances(&self) -> bool {
         self.keeps_instances
+    }
+
+    fn keeps_extensions(&self) -> bool {
+        self.keeps_extensions
     }
 
     fn pushed_image(&self, id: &str, name: &str) -> Option<base::ids::TreeId> {

@@ -342,6 +342,10 @@ fn a_pod_that_marathons_client_sends_back_keeps_its_extensions() {
         fn app(&self, id: &str) -> Option<&App> {
             self.0.app(id)
         }
+
+        fn keeps_extensions(&self) -> bool {
+            true
+        }
     }
     let sidecars =
         json!({"sidecars": [{"name": "upload", "image": {"id": "up"}, "resourceLimits": {"mem": 64}}]});

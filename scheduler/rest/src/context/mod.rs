@@ -126,7 +126,14 @@ impl ApiContext {
             || !self.cluster.unrestricted().state().access.secrets.is_empty();
         let features: &Features =
             if has_secrets { &self.features_with_secrets } else { &self.cluster.options().features };
-        StateContext { state, features, keeps_instances: false, takes_pods: !self.cluster.expects_marathon() }
+        let is_marathon = self.cluster.expects_marathon();
+        StateContext {
+            state,
+            features,
+            keeps_instances: false,
+            keeps_extensions: is_marathon,
+            takes_pods: !is_marathon,
+        }
     }
 
     /// Creates a context whose counters are zero. Streams end when `shutdown` is cancelled.

@@ -448,7 +448,9 @@ pub(crate) fn plan(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiR
     };
     let is_partial = request.query.flag("partialUpdate", true);
     let change = |state: &State| {
-        let context = api.state_context(state).with_query(&request.query);
+        let keeps_extensions = !FieldSet::of(&request.query).is_extended();
+        let context =
+            StateContext { keeps_extensions, ..api.state_context(state).with_query(&request.query) };
         redefine_all(context, documents, is_partial, false)
     };
     let force = request.query.flag("force", false);

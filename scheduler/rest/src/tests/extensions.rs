@@ -47,6 +47,61 @@ async fn definitions_have_extensions_only_if_the_request_asks() {
     );
 }
 
+/// Returns an app with extensions at the top and inside of Marathon's fields.
+fn database() -> Value {
+    json!({"id": "/shop/db", "instances": 0, "mem": 64, "container": {"docker": {"image": "redis"}}, "portDefinitions": [{"port": 0}],
+        "sharedVolumes": [{"name": "data", "target": "/data"}], "routes": [{"host": "db.example.com"}], "priority": 3,
+        "upgradeStrategy": {"minHealthySeconds": 7}, "backupExclude": ["data"],
+        "fetch": [{"uri": "https://example.com/a", "sha256": "ab".repeat(32)}],
+        "healthChecks": [{"protocol": "COMMAND", "command": {"argv": ["redis-cli", "ping"]}}]})
+}
+
+/// Returns the current definition of [`database`], without what differs between versions.
+async fn definition(master: &TestMaster, query: &str) -> Value {
+    let version = master.get("/v2/apps/shop/db").await.expect(200)["app"]["version"].clone();
+    let path = format!("/v2/apps/shop/db/versions/{}{query}", version.as_str().unwrap());
+    let mut app = master.get(&path).await.expect(200);
+    app.as_object_mut().unwrap().retain(|name, _| !name.starts_with("version"));
+    app
+}
+
+#[tokio::test]
+async fn a_definition_that_is_read_and_written_back_keeps_the_extensions() {
+    let master = TestMaster::new(0).await;
+    master.post("/v2/apps", database()).await.expect(201);
+    let mut expected = definition(&master, "?extensions=true").await;
+
+    let writes: [(&str, fn(Value) -> Value); 5] = [
+        ("/v2/groups/shop?force=true", |app| json!({"apps": [app]})),
+        ("/v2/groups?force=true", |app| json!({"groups": [{"id": "/shop", "apps": [app]}]})),
+        ("/v2/apps/shop/db?force=true&partialUpdate=false", |app| app),
+        ("/v2/apps/shop/db?force=true", |app| app),
+        ("/v2/apps?force=true&partialUpdate=false", |app| json!([app])),
+    ];
+    for (mem, (path, body)) in (100..).zip(writes) {
+        let mut read = definition(&master, "").await;
+        assert_eq!(read.get("sharedVolumes"), None);
+        (read["mem"], expected["mem"]) = (json!(mem), json!(mem));
+        master.put(path, body(read)).await.expect(200);
+        assert_eq!(definition(&master, "?extensions=true").await, expected, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn extensions_go_if_the_document_empties_them_or_its_writer_was_shown_them() {
+    let master = TestMaster::new(0).await;
+    master.post("/v2/apps", database()).await.expect(201);
+    let (mut read, path) = (definition(&master, "").await, "/v2/apps/shop/db?force=true&partialUpdate=false");
+
+    read["routes"] = json!([]);
+    master.put(path, read.clone()).await.expect(200);
+    let app = definition(&master, "?extensions=true").await;
+    assert_eq!((app.get("routes"), &app["priority"]), (None, &json!(3)));
+
+    master.put(&format!("{path}&extensions=true"), read).await.expect(200);
+    assert_eq!(definition(&master, "?extensions=true").await.get("priority"), None);
+}
+
 #[tokio::test]
 async fn tasks_have_extensions_only_if_the_request_asks() {
     let mut master = TestMaster::new(1).await;

@@ -101,7 +101,9 @@ async fn a_pod_that_is_read_and_sent_back_keeps_its_init_containers() {
         json!([{"name": "setup", "resources": {}, "exec": {"command": {"shell": "true"}}}]);
     let mut read = master.post("/v2/pods", document).await.expect(201);
     read["scaling"]["instances"] = 2.into();
-    for (document, name) in [(read, json!("setup")), (pod("/p"), Value::Null)] {
+    let mut without = pod("/p");
+    without["initContainers"] = json!([]);
+    for (document, name) in [(read, json!("setup")), (pod("/p"), json!("setup")), (without, Value::Null)] {
         master.put("/v2/pods/p?force=true", document).await.expect(200);
         assert_eq!(
             master.get("/v2/pods/p?extensions=true").await.expect(200)["initContainers"][0]["name"],

@@ -264,6 +264,7 @@ fn changes_by_rollback(context: &PageContext<'_>, entry: &AppEntry, earlier: &Ar
         state: context.state,
         features: context.features,
         keeps_instances: false,
+        keeps_extensions: false,
         takes_pods: true,
     };
     let restored = definition_by_rollback(entry, earlier.clone(), rules);

@@ -78,6 +78,7 @@ pub(super) fn app_page(context: &PageContext<'_>, path: Option<&str>) -> Page {
                 state: context.state,
                 features: context.features,
                 keeps_instances: false,
+                keeps_extensions: false,
                 takes_pods: true,
             };
             let (title, app) = match context.query.get("version") {

@@ -27,6 +27,11 @@ pub trait DocumentContext {
         false
     }
 
+    /// Whether an app that exists keeps the fields that Marathon doesn't have, if its new definition doesn't name them.
+    fn keeps_extensions(&self) -> bool {
+        false
+    }
+
     /// Returns the pushed image that a name stands for in the app with this id, if there is one.
     fn pushed_image(&self, _id: &str, _name: &str) -> Option<TreeId> {
         None

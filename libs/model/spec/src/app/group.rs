@@ -232,6 +232,10 @@ impl DocumentContext for EnforcedRoles<'_> {
         self.context.keeps_instances()
     }
 
+    fn keeps_extensions(&self) -> bool {
+        self.context.keeps_extensions()
+    }
+
     fn pushed_image(&self, id: &str, name: &str) -> Option<base::ids::TreeId> {
         self.context.pushed_image(id, name)
     }

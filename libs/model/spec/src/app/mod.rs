@@ -2,7 +2,8 @@
 //!
 //! `table` declares the fields. [`model`] is the form that everything else works with; `read` parses JSON and collects every field of the
 //! wrong shape ("Invalid JSON"); `normalize` translates deprecated fields and fills in defaults; `validate`
-//! checks the rules ("Object is not valid"); `update` merges a partial update; `stored` is the form inside
+//! checks the rules ("Object is not valid"); `update` merges a partial update; `unseen_fields` keeps
+//! what Marathon's clients are not shown; `stored` is the form inside
 //! log entries and snapshots; `hidden_values` hides the secrets in addresses. [`group`] reads documents that define
 //! several apps and the groups around them, and [`pod`] those of pods. [`routing`] derives the routes of a definition.
 
@@ -23,6 +24,7 @@ pub mod routing;
 mod stored;
 mod table;
 mod trees;
+mod unseen_fields;
 mod unsupported;
 mod update;
 mod validate;
@@ -120,6 +122,9 @@ pub fn update(
         };
     }
     normalize::translate(&mut raw, context.features())?;
+    if context.keeps_extensions() {
+        unseen_fields::keep_check_arguments(&mut raw, current);
+    }
     defined(complete_app(update::merge(current, raw), context, Some(current))?)
 }
 
@@ -206,6 +211,11 @@ fn define_absolute(mut raw: RawApp, context: &dyn DocumentContext) -> Result<App
     if context.keeps_instances() {
         raw.instances = raw.instances.or(current.map(|app| app.instances));
     }
+    if let Some(current) = current
+        && context.keeps_extensions()
+    {
+        unseen_fields::keep(&mut raw, current);
+    }
     complete_app(raw, context, current)
 }
 
@@ -231,7 +241,7 @@ fn complete_app(
     normalize::complete(&mut raw, features, &roles);
     let input = ValidationInput { app: &raw, features, current, roles: &roles };
     Violations::check(validate::complete(input))?;
-    // Only a partial update has the field. One that replaces no task for another reason, such as scaling, keeps the images.
+    // Only an update or a document that was read has the field. One that replaces no task for another reason, such as scaling, keeps the images.
     let updated = current.filter(|_| raw.pushed_images.is_some());
     let mut app = normalize::finish(raw)?;
     // A document does not take back what the autoscaler has decided. It can only suspend the app, or start it.

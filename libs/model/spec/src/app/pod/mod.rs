@@ -9,58 +9,16 @@ pub use fields::json_schema;
 use serde_json::{Map, Value, json};
 
 use super::model::*;
-use super::raw::RawApp;
-use super::{DocumentContext, define_absolute, normalize, read, update};
+use super::{DocumentContext, define_absolute, normalize, read};
 use crate::validation::violation::Violations;
 
 /// Reads, normalises and validates a pod (`POST` and `PUT /v2/pods`). Its id must be absolute. `version` is left at 0.
-///
-/// Marathon's clients scale a pod by sending back what they have read, `version` included. They were not shown the extensions,
-/// so such a document keeps those that it does not name.
 pub fn create(document: &Value, context: &dyn DocumentContext) -> Result<App, Violations> {
     let mut raw = read::pod::document(document, None)?;
     if raw.id.as_deref().is_some_and(|id| id.starts_with('/')) {
         normalize::resolve_ids(&mut raw, "/");
     }
-    let is_sent_back = raw.version.is_some() && !context.takes_pods();
-    if let Some(current) = raw.id.as_deref().filter(|_| is_sent_back).and_then(|id| context.app(id)) {
-        keep_extensions(&mut raw, current, document);
-    }
     define_absolute(raw, context)
-}
-
-fn keep_extensions(raw: &mut RawApp, current: &App, document: &Value) {
-    let (Some(pod), Some(known)) = (&mut raw.pod, &current.pod) else { return };
-    let limits = |container: &PodContainer| container.resource_limits.clone().map(update::limits);
-    if document["initContainers"].is_null() {
-        pod.init_containers.clone_from(&known.init_containers);
-        raw.container_limits.splice(..0, known.init_containers.iter().map(limits));
-    }
-    if document["sidecars"].is_null() {
-        pod.sidecars.clone_from(&known.sidecars);
-        raw.container_limits.extend(known.sidecars.iter().map(limits));
-    }
-    for PodContainer { name, artifacts, files, .. } in &mut pod.containers {
-        if let Some(known) = known.containers.iter().find(|known| known.name == *name) {
-            *artifacts = update::with_known_checksums(std::mem::take(artifacts), &known.artifacts);
-            if files.is_empty() {
-                files.clone_from(&known.files);
-            }
-        }
-    }
-    let is_disabled = raw.unreachable_strategy == Some(UnreachableStrategy::Disabled);
-    let stop_after_seconds = current.unreachable_strategy.stop_after_seconds().filter(|_| !is_disabled);
-    raw.stop_after_seconds = raw.stop_after_seconds.or(stop_after_seconds);
-    raw.release = raw.release.or(current.upgrade_strategy.release);
-    raw.indexed = raw.indexed.or(Some(current.indexed));
-    raw.priority = raw.priority.or(Some(current.priority));
-    raw.pushed_images = Some(current.pushed_images.clone());
-    raw.routes.get_or_insert_with(|| current.routes.clone());
-    raw.autoscale = raw.autoscale.or(current.autoscale);
-    raw.mirror = raw.mirror.or(current.mirror);
-    raw.failover = raw.failover.or(current.failover);
-    raw.per_agent = raw.per_agent.or(Some(current.per_agent));
-    raw.task_kill_delay_seconds = raw.task_kill_delay_seconds.or(current.task_kill_delay_seconds);
 }
 
 /// Returns the name of an endpoint as it appears in environment variables, such as `ENDPOINT_HTTP_ADMIN`.

@@ -80,10 +80,12 @@ pub(super) fn pod(node: JsonNode<'_>, id: Option<&str>) -> Option<RawApp> {
     let list = |kind| move |node: JsonNode<'_>| node.list(|node| container(node, kind));
     let init = object.optional("initContainers", list(ContainerList::Auxiliary));
     let others = object.required("containers", |node| not_empty(node, list(ContainerList::Containers)));
+    let names_init_containers = init.is_some();
     let (init_containers, mut container_limits): (Vec<_>, Vec<_>) = init.into_iter().flatten().unzip();
     let (containers, limits): (Vec<_>, Vec<_>) = others.into_iter().flatten().unzip();
     container_limits.extend(limits);
     let sidecars = object.optional("sidecars", list(ContainerList::Auxiliary));
+    let names_sidecars = sidecars.is_some();
     let (sidecars, limits): (Vec<_>, Vec<_>) = sidecars.into_iter().flatten().unzip();
     container_limits.extend(limits);
     let networks = object.optional("networks", |node| node.list(network::network));
@@ -107,6 +109,8 @@ pub(super) fn pod(node: JsonNode<'_>, id: Option<&str>) -> Option<RawApp> {
         id,
         pod: Some(Box::new(pod)),
         container_limits,
+        names_init_containers,
+        names_sidecars,
         networks,
         indexed,
         env: object.optional("environment", environment),

@@ -87,6 +87,15 @@ macro_rules! app_fields {
                 }
             }
 
+            /// Takes the extensions that this document lacks from `current`, if they are set there.
+            pub(super) fn add_extensions_of(&mut self, current: &App) {
+                $($(first!({
+                    if self.$field.is_none() && !is_default(&current.$field) {
+                        self.$field = current.$field.clone().into();
+                    }
+                } $extension);)?)*
+            }
+
             /// Returns the app with these fields, and with the defaults of those that are absent.
             pub(super) fn into_app(self, id: AppId) -> Result<App, Violation> {
                 Ok(App {

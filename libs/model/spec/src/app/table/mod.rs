@@ -162,6 +162,9 @@ app_fields! {
     42 pod "pod": optional Box<Pod>, read pod::in_app, stored json;
     // The `resourceLimits` of each container of a pod, as they are written.
     also container_limits: Vec<Option<RawLimits>> = |_| Vec::new();
+    // Whether the document of a pod has these keys, if only with an empty list.
+    also names_init_containers: bool = |_| false;
+    also names_sidecars: bool = |_| false;
     /// Present (possibly empty) in host mode, absent otherwise.
     11 port_definitions "portDefinitions": optional Vec<PortDefinition>,
         read |node| node.list(network::port_definition), stored ports;
