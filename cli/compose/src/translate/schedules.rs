@@ -30,18 +30,13 @@ pub(super) fn read(draft: &mut AppDraft<'_>, dependents: &[String]) -> Option<bo
         ));
         return None;
     };
-    if let [first, rest @ .., last] = &Vec::from_iter(text.split_whitespace())[..]
-        && rest.len() == 4
+    if let [_, rest @ ..] = &Vec::from_iter(text.split_whitespace())[..]
+        && rest.len() == 5
     {
-        let rest = rest.join(" ");
-        written.warn(format_args!(
-            "has six fields, and runs at \"{first} {rest}\" in the year {last}. If the first field is for seconds, as in Ofelia \
-             and Spring, write \"{rest} {last}\""
+        written.reject(format_args!(
+            "must have five fields, as in a crontab. If the first one is for seconds, as in Ofelia and Spring, write \"{}\"",
+            rest.join(" ")
         ));
-    }
-    if matches!(Vec::from_iter(text.split_whitespace())[..], [_, _, day, _, weekday] if day != "*" && weekday != "*")
-    {
-        written.warn("runs only if both the day of the month and the weekday match, unlike in a crontab");
     }
     if draft.is_global() || draft.app.autoscale.is_some() {
         setting.reject("runs one task, so the service can neither be global nor scale automatically");

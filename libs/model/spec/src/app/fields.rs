@@ -190,7 +190,7 @@ const OTHER_FIELDS: &[Field] = &[
     Field(
         "schedule.cron",
         Text,
-        "Required. Minute, hour, day of the month, month and day of the week, as for a job.",
+        "Required. Minute, hour, day of the month, month and day of the week, as in a crontab.",
     ),
     Field("schedule.timezone", Text, "Such as `Europe/Berlin`; `UTC` without it."),
     Field(

@@ -1,8 +1,9 @@
-//! Metronome's cron dialect (metronome.md section 4): five fields and an optional year, in a time zone. A run
-//! is due when the local clock shows a time that matches all fields, day of month and day of week included. So
-//! a time that the clock skips in spring does not come on that day, and one that it shows twice comes twice.
+//! Metronome's cron dialect (metronome.md section 4): five fields and an optional year, in a time zone.
 //!
-//! Crates for cron expressions have other rules: with `croner`, a time that the clock skips is due after the gap.
+//! - A day must match both the day of the month and the weekday, as in Metronome. [`Cron::with_days_of_crontab`] gives cron's rule.
+//! - Changes of the clock are handled as cron does. A fixed time, such as 02:30, comes once on each day: at the end of the gap if the
+//!   clock skips it, and the first time if the clock shows it twice. An interval, which has `*` in its minute or hour, is due whenever
+//!   the clock shows a time that matches.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,7 +11,7 @@ use std::str::FromStr;
 
 use base::time::Timestamp;
 use jiff::civil::Date;
-use jiff::tz::{Offset, TimeZone, TimeZoneDatabase};
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone, TimeZoneDatabase};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::limits::CRON_BYTES_MAX;
@@ -43,6 +44,12 @@ pub struct Cron {
     nth_weekdays: u64,
     /// `None` for every year.
     years: Option<BTreeSet<i16>>,
+    /// Whether it names times of the day, and no interval.
+    has_fixed_times: bool,
+    /// Whether neither the day of the month nor the weekday begins with `*`.
+    names_both_days: bool,
+    /// Whether a day that matches only one of these two fields counts.
+    takes_either_day: bool,
 }
 
 /// The text is not a cron expression of this dialect, or has a date that does not exist.
@@ -272,7 +279,12 @@ fn parse(text: &str) -> Option<Cron> {
         parts.iter().filter_map(|part| bit(*part)).fold(0_u64, |bits, bit| bits | 1 << bit)
     };
     let last = |part: CronPart| if let CronPart::Last(days) = part { Some(days) } else { None };
+    let has_star = |parts: &[CronPart]| matches!(parts.first(), Some(CronPart::Every(_)));
+    let is_every_hour = HOUR.bits(&hours).count_ones() == 24;
     Some(Cron {
+        has_fixed_times: !has_star(&minutes) && !has_star(&hours) && !is_every_hour,
+        names_both_days: !has_star(&days) && !has_star(&weekdays),
+        takes_either_day: false,
         text: shown.collect::<Vec<_>>().join(" "),
         minutes: MINUTE.bits(&minutes),
         hours: HOUR.bits(&hours),
@@ -303,9 +315,52 @@ fn set_bits(bits: u64) -> impl Iterator<Item = u32> {
     (0..u64::BITS).filter(move |at| bits >> at & 1 == 1)
 }
 
+/// Returns when the clock first reaches a local time, which is in seconds as if the zone were UTC.
+fn first_instant(local: i64, zone: &TimeZone) -> Option<jiff::Timestamp> {
+    let shown =
+        zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(jiff::Timestamp::from_second(local).ok()?));
+    let earlier = shown.earlier().ok()?;
+    match shown.offset() {
+        AmbiguousOffset::Gap { .. } => Some(zone.following(earlier).next()?.timestamp()),
+        AmbiguousOffset::Unambiguous { .. } | AmbiguousOffset::Fold { .. } => Some(earlier),
+    }
+}
+
 impl Cron {
+    /// Whether Metronome and cron disagree about its days, because it names both a day of the month and a weekday.
+    pub fn names_both_days(&self) -> bool {
+        self.names_both_days
+    }
+
+    /// Returns the expression as a crontab reads it: if it names both a day of the month and a weekday, either is enough.
+    #[must_use]
+    pub fn with_days_of_crontab(&self) -> Self {
+        Self { takes_either_day: self.names_both_days, ..self.clone() }
+    }
+
     /// Returns the first time after `after` at which a run is due; `None` if there is none up to the year 2099.
     pub fn next_run(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+        if self.has_fixed_times {
+            self.next_fixed_time(after, zone)
+        } else {
+            self.next_shown_time(after, zone)
+        }
+    }
+
+    fn next_fixed_time(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+        let after = jiff::Timestamp::from_second(i64::try_from(after.millis() / 1000).ok()?).ok()?;
+        let mut local = after.as_second() + i64::from(zone.to_offset(after).seconds());
+        loop {
+            local = self.next_local(local + 1)?;
+            let due = first_instant(local, zone)?;
+            // While the clock repeats an hour, its times have come already.
+            if due > after {
+                return Some(Timestamp::from_millis(u64::try_from(due.as_millisecond()).ok()?));
+            }
+        }
+    }
+
+    fn next_shown_time(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         // Seconds since the epoch. Between two transitions of the zone, local time is this plus a constant.
         let mut from = i64::try_from(after.millis() / 1000).ok()? + 1;
         loop {
@@ -397,10 +452,11 @@ impl Cron {
         let days = varying.fold(self.days, |days, day| days | 1 << day);
         let is_wanted = |day: &u32| {
             let nth = 8 * weekday(*day) + (*day - 1) / 7 + 1;
-            (1..=length).contains(day)
-                && (self.weekdays >> weekday(*day) & 1 == 1 || self.nth_weekdays >> nth & 1 == 1)
+            let has_date = days >> day & 1 == 1;
+            let has_weekday = self.weekdays >> weekday(*day) & 1 == 1 || self.nth_weekdays >> nth & 1 == 1;
+            if self.takes_either_day { has_date || has_weekday } else { has_date && has_weekday }
         };
-        set_bits(days).filter(is_wanted).fold(0_u64, |days, day| days | 1 << day)
+        (1..=length).filter(is_wanted).fold(0_u64, |days, day| days | 1 << day)
     }
 }
 
@@ -504,14 +560,59 @@ mod tests {
         }
     }
 
+    /// Returns the first runs after a time, as day and time in UTC.
+    fn runs(cron: &Cron, zone: &str, after: &str, count: usize) -> Vec<String> {
+        let next = |after: &Timestamp| cron.next_run(*after, &time_zone(zone).unwrap());
+        let runs = std::iter::successors(next(&at(after)), next).take(count);
+        runs.map(|run| run.to_string()[5..16].to_owned()).collect()
+    }
+
     #[test]
-    fn the_last_run_of_a_year_comes_twice_when_the_clock_is_set_back() {
-        let (cron, zone): (Cron, _) =
-            ("30 1 3 11 * 2024".parse().unwrap(), time_zone("America/New_York").unwrap());
-        let first = cron.next_run(at("2024-01-01T00:00:00Z"), &zone).unwrap();
-        let second = cron.next_run(first, &zone).unwrap();
-        assert_eq!((first, second), (at("2024-11-03T05:30:00Z"), at("2024-11-03T06:30:00Z")));
-        assert_eq!(cron.next_run(second, &zone), None);
+    fn a_fixed_time_comes_once_on_the_days_when_the_clock_changes() {
+        let (berlin, spring, autumn) = ("Europe/Berlin", "2027-03-27T12:00:00Z", "2027-10-30T12:00:00Z");
+        for (cron, zone, after, expected) in [
+            ("30 2 * * *", berlin, spring, ["03-28T01:00", "03-29T00:30", "03-30T00:30"]),
+            ("30 2 * * *", berlin, "2027-03-28T00:59:59.999Z", ["03-28T01:00", "03-29T00:30", "03-30T00:30"]),
+            ("0 2 * * *", berlin, spring, ["03-28T01:00", "03-29T00:00", "03-30T00:00"]),
+            ("0,30 2,3 * * *", berlin, spring, ["03-28T01:00", "03-28T01:30", "03-29T00:00"]),
+            ("30 2 * * *", berlin, autumn, ["10-31T00:30", "11-01T01:30", "11-02T01:30"]),
+            ("30 2 * * *", berlin, "2027-10-31T01:10:00Z", ["11-01T01:30", "11-02T01:30", "11-03T01:30"]),
+            // Midnight is skipped, and half an hour is repeated.
+            (
+                "0 0 * * *",
+                "America/Santiago",
+                "2027-09-04T12:00:00Z",
+                ["09-05T04:00", "09-06T03:00", "09-07T03:00"],
+            ),
+            (
+                "45 1 * * *",
+                "Australia/Lord_Howe",
+                "2027-04-03T00:00:00Z",
+                ["04-03T14:45", "04-04T15:15", "04-05T15:15"],
+            ),
+        ] {
+            assert_eq!(runs(&cron.parse().unwrap(), zone, after, 3), expected, "{cron} {zone} {after}");
+        }
+    }
+
+    #[test]
+    fn an_interval_keeps_its_pace_when_the_clock_changes() {
+        for cron in ["30 * * * *", "30 0-23 * * *"] {
+            let found = runs(&cron.parse().unwrap(), "Europe/Berlin", "2027-10-31T00:00:00Z", 3);
+            assert_eq!(found, ["10-31T00:30", "10-31T01:30", "10-31T02:30"], "{cron}");
+        }
+    }
+
+    #[test]
+    fn a_crontab_takes_the_day_of_the_month_or_the_weekday() {
+        let first_runs = |cron: &Cron| runs(cron, "UTC", "2027-03-23T00:00:00Z", 3);
+        let cron: Cron = "0 3 1 * 1".parse().unwrap();
+        assert_eq!(first_runs(&cron)[0], "11-01T03:00");
+        assert_eq!(first_runs(&cron.with_days_of_crontab()), ["03-29T03:00", "04-01T03:00", "04-05T03:00"]);
+        for with_star in ["0 3 * * 1", "0 3 1 * *", "0 3 */2 * 1"] {
+            let cron: Cron = with_star.parse().unwrap();
+            assert_eq!(first_runs(&cron.with_days_of_crontab()), first_runs(&cron), "{cron}");
+        }
     }
 
     #[test]

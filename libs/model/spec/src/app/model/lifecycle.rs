@@ -63,6 +63,6 @@ pub struct AppSchedule {
 impl AppSchedule {
     /// Returns the first planned time after `after`.
     pub fn next_run(&self, after: base::time::Timestamp) -> Option<base::time::Timestamp> {
-        self.cron.next_run(after, &crate::primitives::cron::time_zone(&self.timezone)?)
+        self.cron.with_days_of_crontab().next_run(after, &crate::primitives::cron::time_zone(&self.timezone)?)
     }
 }
