@@ -47,6 +47,7 @@ mod restarts;
 mod results;
 mod security;
 mod shared_services;
+mod slow_stops;
 mod slurm;
 mod snapshots;
 mod store;

@@ -205,7 +205,7 @@ impl Core {
                 if causes.stop_cause.is_empty() {
                     causes.stop_cause = cause.to_string();
                 }
-                task.kill(*grace_millis, *notice, cx);
+                task.kill(task.ordered_grace_millis(*grace_millis), *notice, cx);
             });
             self.kill_main_containers(id, *notice, now);
         } else if !self.recently_ended.contains(id) {

@@ -127,7 +127,7 @@ impl TaskStopper<'_> {
                 next_signal(&task, progress, silence_millis).filter(|_| task.runtime == Some(self.kind));
             let Some((signal, wait_millis)) = next else { continue };
             if wait_millis == 0 && task.kill_grace_millis.is_none() {
-                task.kill_grace_millis = task.app.as_ref().map(|app| app.kill_grace_millis());
+                task.kill_grace_millis = task.app.as_ref().map(|app| app.lease_grace_millis());
                 if let Err(error) = data_dir::write_checkpoint(self.data_dir, &task) {
                     warn!(task = %task.task, %error, "writing a task's checkpoint failed");
                 }

@@ -171,6 +171,8 @@ pub enum Mutant {
     IgnoreProtection,
     /// A scheduled start that is proposed twice happens twice.
     RepeatScheduled,
+    /// That a task with a writable volume got SIGKILL is not recorded.
+    ForgetForcedStop,
     /// A group that exists already can be made to expire.
     ExpireExisting,
     /// A decision of the autoscaler is applied although the app has changed since.

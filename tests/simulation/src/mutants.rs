@@ -118,6 +118,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::LeakSecret), 10),
     (SimMutant::Master(MasterMutant::IgnoreProtection), 10),
     (SimMutant::Master(MasterMutant::RepeatScheduled), 10),
+    (SimMutant::Master(MasterMutant::ForgetForcedStop), 60),
     (SimMutant::Master(MasterMutant::ExpireExisting), 10),
     (SimMutant::Master(MasterMutant::IgnoreRenewal), 20),
     (SimMutant::Master(MasterMutant::ConfuseChannels), 20),

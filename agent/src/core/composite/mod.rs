@@ -112,8 +112,9 @@ impl Core {
                 let may_run = whole.parts.iter().any(|part| part.may_run);
                 let used = whole.parts.iter().filter_map(|part| part.report.used.as_deref().copied());
                 let used = used.reduce(spec::wire::TotalUse::plus).map(Box::new);
+                let is_cut_short = whole.parts.iter().any(|part| part.report.is_cut_short);
                 self.change_state(id, now, |task, cx| {
-                    task.report.used = used;
+                    (task.report.used, task.report.is_cut_short) = (used, is_cut_short);
                     (task.report.exit, task.report.fault, task.may_run) = (end.exit, end.fault, may_run);
                     task.end(end.state, &end.message, end.at.unwrap_or(now), cx);
                 });

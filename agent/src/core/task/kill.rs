@@ -1,6 +1,6 @@
 //! The transitions that kill a task: on request, without a leader, or because its id is taken.
 
-use spec::app::KILL_GRACE_MILLIS;
+use spec::app::{App, KILL_GRACE_MILLIS, VOLUME_GRACE_MILLIS};
 use spec::job::Notice;
 use spec::wire::TaskState;
 
@@ -102,8 +102,38 @@ impl LocalTask {
 
     /// Kills the task, of which the masters know nothing.
     pub(in crate::core) fn kill_unknown(&mut self, cx: &mut TaskContext<'_>) {
-        let grace_millis = self.app.as_ref().map_or(KILL_GRACE_MILLIS, |app| app.kill_grace_millis());
-        self.kill(grace_millis, None, cx);
+        self.kill(self.usual_grace_millis(), None, cx);
+    }
+
+    /// Whether the task can write to a volume of its definition, or to a `VOLUME` of its image.
+    fn has_writable_volume(&self) -> bool {
+        self.app.as_deref().is_some_and(App::has_writable_volume)
+            || self.report.image.as_ref().is_some_and(|image| image.anonymous_volume.is_some())
+    }
+
+    /// Returns the time from SIGTERM to SIGKILL by the task's definition and its image.
+    pub(in crate::core) fn usual_grace_millis(&self) -> u64 {
+        match self.app.as_ref().and_then(|app| app.task_kill_grace_period_seconds) {
+            Some(seconds) => u64::from(seconds) * 1000,
+            None if self.has_writable_volume() => VOLUME_GRACE_MILLIS,
+            None => KILL_GRACE_MILLIS,
+        }
+    }
+
+    /// Returns the same for a kill that the leader has ordered with this time. The leader doesn't know the volumes of the image.
+    pub(in crate::core) fn ordered_grace_millis(&self, ordered_millis: u64) -> u64 {
+        if self.has_writable_volume() {
+            ordered_millis.max(self.usual_grace_millis())
+        } else {
+            ordered_millis
+        }
+    }
+
+    /// The grace period is over: sends SIGKILL, and notes if that may have cut the task's writes short.
+    pub(super) fn force_end(&mut self, cx: &mut TaskContext<'_>) {
+        let has_had_time = self.kill_grace_millis != Some(0) && self.usual_grace_millis() > 0;
+        self.report.is_cut_short = has_had_time && self.has_writable_volume();
+        self.signal(Signal::Kill, cx);
     }
 
     pub(super) fn begin_kill(&mut self, grace_millis: u64, notice: Option<Notice>, cx: &mut TaskContext<'_>) {

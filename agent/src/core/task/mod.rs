@@ -386,7 +386,7 @@ impl LocalTask {
             }
             Phase::Down => self.restart(cx),
             Phase::Killing | Phase::Stopping => {
-                self.signal(Signal::Kill, cx);
+                self.force_end(cx);
                 self.timer = Some(cx.now.plus_millis(KILL_REPEAT_MILLIS));
             }
             _ => {}

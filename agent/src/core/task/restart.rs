@@ -11,7 +11,6 @@
 
 use base::time::Timestamp;
 use spec::app::App;
-use spec::app::KILL_GRACE_MILLIS;
 use spec::task::runtime::RuntimeKind;
 use spec::wire::{RestartStage, TaskControl, TaskExit, TaskRestarts, TaskState};
 
@@ -125,6 +124,7 @@ impl LocalTask {
 
     /// The container runs, perhaps again. A stop that came meanwhile, or that an earlier agent began, is carried out.
     pub(super) fn follow_start(&mut self, cx: &mut TaskContext<'_>) {
+        self.report.is_cut_short = false;
         let Some(restarts) = &mut self.report.restarts else { return };
         match restarts.stage {
             RestartStage::Stopping => return self.control(&TaskControl::Stop { timeout_seconds: None }, cx),
@@ -182,8 +182,8 @@ impl LocalTask {
         };
         self.restarts().stage = stage;
         self.restarts().crashes_in_a_row = 0;
-        let usual_millis = self.app.as_ref().map_or(KILL_GRACE_MILLIS, |app| app.kill_grace_millis());
-        let grace_millis = timeout_seconds.map_or(usual_millis, |seconds| u64::from(seconds) * 1000);
+        let grace_millis =
+            timeout_seconds.map_or(self.usual_grace_millis(), |seconds| u64::from(seconds) * 1000);
         match self.phase {
             Phase::Running | Phase::Stopping if grace_millis == 0 => self.timer = Some(cx.now),
             Phase::Running => self.terminate(grace_millis, cx),

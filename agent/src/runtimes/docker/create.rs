@@ -105,8 +105,12 @@ fn base(launch: &LaunchSpec, docker: &DockerImage, data_dir_id: &str) -> Contain
         labels: Some(labels(launch, data_dir_id)),
         tty: app.tty,
         working_dir: app.files.iter().any(TaskFiles::is_workdir).then(|| SANDBOX.to_owned()),
-        // The Engine waits this long when it stops containers itself, as at a shutdown. Its default is longer than the agent's.
-        stop_timeout: app.task_kill_grace_period_seconds.map(i64::from),
+        // The Engine waits this long when it stops containers itself, as at a shutdown. Its default of 10 s is longer than
+        // the agent's for other tasks.
+        stop_timeout: match app.task_kill_grace_period_seconds {
+            None if app.has_writable_volume() => i64::try_from(app.kill_grace_millis() / 1000).ok(),
+            named => named.map(i64::from),
+        },
         host_config: Some(HostConfig {
             privileged: Some(docker.privileged && is_docker_type(app)),
             // Only the leader decides on restarts; Docker must never restart a container by itself.

@@ -78,6 +78,7 @@ fn report(state: TaskState) -> TaskReport {
         exit: None,
         memory_kills: 0,
         used: None,
+        is_cut_short: false,
         image: None,
         fault: None,
         containers: Box::default(),

@@ -10,8 +10,9 @@ const CASES: &str = include_str!("../../../../tests/conformance/metronome-cases.
 
 /// Metronome starts these at the first value of the range only.
 const WRAPPED_RANGES: [&str; 3] = ["0 22-2 * * *", "0 0 28-3 * *", "50-10 * * * *"];
-/// Metronome skips or repeats these when the clock changes.
-const IN_CHANGED_HOURS: [&str; 2] = ["30 2 * * *", "30 1 * * *"];
+/// Metronome skips or repeats these times when the clock of their zone changes.
+const IN_CHANGED_HOURS: [(&str, &str); 3] =
+    [("30 2 * * *", "Europe/Berlin"), ("30 1 * * *", "America/New_York"), ("0 0 * * *", "America/Sao_Paulo")];
 
 fn cases(kind: &str) -> Vec<Value> {
     let cases: Value = serde_json::from_str(CASES).unwrap();
@@ -74,11 +75,11 @@ fn schedules_are_due_when_metronome_runs_them() {
             continue;
         };
         assert_eq!(cron.to_string(), case["shown_as"].as_str().unwrap_or("refused"), "{case}");
-        let shown = cron.to_string();
-        if WRAPPED_RANGES.contains(&shown.as_str()) || IN_CHANGED_HOURS.contains(&shown.as_str()) {
+        let (shown, zone) = (cron.to_string(), case["timezone"].as_str().unwrap());
+        if WRAPPED_RANGES.contains(&shown.as_str()) || IN_CHANGED_HOURS.contains(&(&shown, zone)) {
             continue;
         }
-        let zone = time_zone(case["timezone"].as_str().unwrap()).unwrap();
+        let zone = time_zone(zone).unwrap();
         let mut after: Timestamp = case["after"].as_str().unwrap().parse().unwrap();
         for next in case["next"].as_array().unwrap() {
             let next: Timestamp = next.as_str().unwrap().parse().unwrap();

@@ -7,6 +7,7 @@ mod apps;
 mod backups;
 mod channels;
 mod failures;
+mod forced_stops;
 mod groups;
 mod ingress;
 mod jobs;
@@ -116,6 +117,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(visitors::problems(view))
         .chain(standing_rollbacks(state))
         .chain(scheduled::problems(view))
+        .chain(forced_stops::problems(view))
         .chain(jobs)
         .chain(store::problems(view))
         .chain(backups::problems(view))

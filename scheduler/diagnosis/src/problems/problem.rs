@@ -146,6 +146,8 @@ pub enum ProblemCause {
     VisitorErrors,
     /// The last run of an app with a schedule has failed, or takes too long.
     ScheduledRun,
+    /// A task with a writable volume has got SIGKILL.
+    ForcedStop,
     /// The tasks of a machine are expected to use more memory than it has.
     MemoryShort,
     /// The loss of a machine would take down an app that is meant to survive it.
@@ -209,6 +211,7 @@ impl ProblemCause {
             Self::SnapshotLimit => "snapshots of a volume are close to a limit",
             Self::VisitorErrors => "visitors get errors",
             Self::ScheduledRun => "a scheduled run has failed or takes too long",
+            Self::ForcedStop => "a task with a volume did not stop in time",
             Self::MemoryShort => "tasks need more memory than the machine has",
             Self::Forecast => "app would not survive the loss of its machine",
             Self::HookJob => "the hook job does not exist",

@@ -68,7 +68,7 @@ impl ExpectedBack {
         let stop_millis =
             set.tasks().filter_map(|task| task.app.stop_after_millis()).max().unwrap_or_default();
         let grace_seconds =
-            set.tasks().map(|task| task.app.kill_grace_millis() / 1000).max().unwrap_or_default();
+            set.tasks().map(|task| task.app.lease_grace_millis() / 1000).max().unwrap_or_default();
         match (stop_millis / 1000 + grace_seconds + Self::MARGIN_SECONDS).saturating_sub(silent_seconds) {
             0 => Self::Soon,
             seconds => Self::InSeconds(seconds.next_multiple_of(5)),

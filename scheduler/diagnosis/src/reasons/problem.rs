@@ -152,6 +152,11 @@ pub enum ProblemReason {
     Unstable { serving: usize, wanted: u32, host: String, failure: String },
     #[error("a task keeps running out of memory, and {0} of its processes were killed; to do: {1}")]
     MemoryKills(u32, Advice),
+    #[error(
+        "a task on {host} did not stop in time and got SIGKILL, so its volumes lack what it had not saved; to do: have it exit on \
+         SIGTERM, or set `taskKillGracePeriodSeconds` (`stop_grace_period`) to more than {grace_seconds} s"
+    )]
+    ForcedStop { host: String, grace_seconds: u64 },
     #[error("its secret {0} does not exist, so no new task can start; to do: `clusterctl secrets put {0}`")]
     MissingSecret(String),
 

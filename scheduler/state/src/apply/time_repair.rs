@@ -206,6 +206,7 @@ impl<'a> TimeVisitor<'a> {
         }
         self.failures(Arc::make_mut(&mut entry.failures));
         self.evictions(&mut entry.evictions);
+        self.times(entry.forced_stop.iter_mut().map(|stop| &mut Arc::make_mut(stop).at));
         if let Some(runs) = entry.scheduled_runs.as_deref_mut() {
             self.times(runs.due_since.iter_mut().chain(&mut runs.ended_at).chain([&mut runs.planned_until]));
         }

@@ -130,7 +130,7 @@ fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> 
         }
         Command::Report { agent, complete, reports } if tagged => {
             put(&(REPORT, agent, complete), out)?;
-            if level.since_0_7() {
+            if level.takes_whole_reports() {
                 return put_records(reports, out);
             }
             put_records(&Vec::from_iter(reports.iter().map(|report| readable_at(level, report))), out)
@@ -143,9 +143,13 @@ fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> 
     }
 }
 
-/// Returns a report without the fields that masters before 0.7 would refuse at this level.
+/// Returns a report without the fields that masters of this level would refuse.
 fn readable_at(level: FeatureLevel, report: &TaskReport) -> TaskReport {
-    let report = TaskReport { used: None, ..report.clone() };
+    let report = TaskReport { is_cut_short: false, ..report.clone() };
+    if level.since_0_7() {
+        return report;
+    }
+    let report = TaskReport { used: None, ..report };
     if level.since_0_4() {
         return report;
     }

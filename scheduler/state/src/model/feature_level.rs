@@ -98,6 +98,11 @@ impl FeatureLevel {
         self >= Self::LEVEL_19
     }
 
+    /// Whether masters read every field that agents of this release report. Only the encoding asks this.
+    pub(crate) fn takes_whole_reports(self) -> bool {
+        self >= Self::LEVEL_20
+    }
+
     /// Returns the level that a master announces with its version. Releases before 0.3 announce none; their
     /// level follows from the version number.
     fn announced(version: &str) -> Self {

@@ -41,6 +41,7 @@ pub use apps::app_indexes::AppsByName;
 pub use apps::autoscaling::*;
 pub use apps::deployment::*;
 pub use apps::expiry::{GroupExpiry, Lifetime};
+pub use apps::forced_stop::ForcedStop;
 pub use apps::group::*;
 pub use apps::group_command::*;
 pub use apps::group_releases::{GroupRelease, ReleaseNote, ReleaseRequest};

@@ -95,6 +95,7 @@ fn every_report(task: &TaskId, at: Timestamp) -> Vec<TaskReport> {
         exit: None,
         memory_kills: 0,
         used: None,
+        is_cut_short: false,
         image: None,
         fault: None,
         containers: Box::default(),

@@ -399,7 +399,7 @@ impl AgentMachine {
             .map_or(Millis::MAX, |last| crate::queue::millis(bus.elapsed().saturating_sub(last)));
         for (task, container) in &self.containers {
             if let Some(lease) = container.app.stop_after_millis() {
-                let left = (lease + container.app.kill_grace_millis()).saturating_sub(silence);
+                let left = (lease + container.app.lease_grace_millis()).saturating_sub(silence);
                 bus.after(left + 1, self.container_event(task, ContainerEvent::LeaseOver));
             }
         }

@@ -2,7 +2,8 @@
 //! changes made them. I3: reservations, ports and devices. I4: no more tasks than allowed. I6: an instance has one run
 //! at a time. I7: UNIQUE. I8: a task only moves forward, and only by reports of its own agent. I14: a removed
 //! task does not come back. I17: nothing new on a cordoned agent. I20: a run with roles gets places for all its
-//! instances or for none. I22: a client changes what its token is for. I35: apps restart together.
+//! instances or for none. I22: a client changes what its token is for. I35: apps restart together. I91: a forced stop
+//! of a task with a volume is recorded.
 
 use std::collections::BTreeSet;
 
@@ -154,6 +155,27 @@ impl Checks {
         self.check_maxima(now, before, entry);
         self.check_time_repair(now, before, entry);
         self.check_restarts_together(now, before, entry);
+        self.check_forced_stops(now, before, entry);
+    }
+
+    /// I91: when an agent reports that it had to kill a task with a writable volume, the task's app has a record of that.
+    fn check_forced_stops(&mut self, now: Millis, before: &State, entry: &ObservedEntry) {
+        for event in &entry.applied.events {
+            let Event::TaskEnded { task, .. } = event else { continue };
+            let is_reported = |command: &Command| match command {
+                Command::Report { agent, reports, .. } if *agent == task.agent => reports
+                    .iter()
+                    .any(|report| report.task == task.id && report.is_cut_short && report.seq > task.seq),
+                _ => false,
+            };
+            let has_app = |state: &State| state.app_of(&task.id).is_some_and(|app| !app.is_removed);
+            if has_app(before) && has_app(&entry.after) && entry.batch.commands.iter().any(is_reported) {
+                let is_recorded = entry.after.app_of(&task.id).is_some_and(|app| app.forced_stop.is_some());
+                self.require(is_recorded, now, "I91", || {
+                    format!("the SIGKILL of {} is not recorded", task.id)
+                });
+            }
+        }
     }
 
     /// I3: a task that is placed on an agent fits what the agent offered last.

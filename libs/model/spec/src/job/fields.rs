@@ -116,7 +116,10 @@ const MEANINGS: &[(&str, &str)] = &[
         "requeueInterrupted",
         "Whether a task does so after an eviction, a drain or the loss of its machine. Without it, only after an eviction. Metronome does not have this field.",
     ),
-    ("taskKillGracePeriodSeconds", "Time from SIGTERM to SIGKILL; 3 without it, or 30 with a `checkpoint`."),
+    (
+        "taskKillGracePeriodSeconds",
+        "Time from SIGTERM to SIGKILL; 3 without it, or 30 with a `checkpoint` or a writable volume.",
+    ),
     ("maxRunSeconds", "A run that takes longer is stopped. Metronome does not have this field."),
     (
         "priority",

@@ -355,7 +355,7 @@ impl<'a> TemplateContainer<'a> {
             app.failover = None;
             app.container.iter_mut().for_each(|container| container.volumes.clear());
         } else if app.stop_after_millis().is_some()
-            && app.kill_grace_millis() > self.instance.kill_grace_millis()
+            && app.lease_grace_millis() > self.instance.lease_grace_millis()
         {
             // Masters replace the task after the grace period of the instance.
             app.task_kill_grace_period_seconds = self.instance.task_kill_grace_period_seconds;

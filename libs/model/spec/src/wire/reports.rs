@@ -57,6 +57,9 @@ pub struct TaskReport {
     /// Of a run's task that has ended: what it has used, if that was measured. Since version 12.
     #[serde(skip)]
     pub used: Option<Box<TotalUse>>,
+    /// Whether the task could write to a volume, and got SIGKILL because its grace period was over. Since version 13.
+    #[serde(skip)]
+    pub is_cut_short: bool,
 }
 
 /// What a task has used from its start to its end, or several tasks together. It is a fixed structure.
@@ -122,6 +125,7 @@ impl TaskReport {
             restarts: None,
             passed: None,
             used: None,
+            is_cut_short: false,
         }
     }
 }
@@ -144,6 +148,7 @@ tagged_fields!(TaskReport {
     20 restarts = None;
     21 passed = None;
     22 used = None;
+    23 is_cut_short = false;
 });
 
 /// How the main process of a task exited.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base::ids::{AgentId, TaskId};
 use base::time::Timestamp;
+use mutants::Mutant;
 use spec::app::PrimaryCheck;
 use spec::task::agent_text;
 use spec::task::fault::TaskFault;
@@ -16,8 +17,8 @@ use super::task_endings::Ending;
 use crate::apply::ApplyContext;
 use crate::apply::apps::images::update_image_check;
 use crate::model::{
-    Condition, Event, FeatureLevel, Goal, KillReason, MostlyEmpty, Outcome, Presence, REPORT_ADDRESSES_MAX,
-    REPORT_TEXT_BYTES_MAX, RefusalReason, Task,
+    Condition, Event, FeatureLevel, ForcedStop, Goal, KillReason, MostlyEmpty, Outcome, Presence,
+    REPORT_ADDRESSES_MAX, REPORT_TEXT_BYTES_MAX, RefusalReason, Task,
 };
 
 impl ApplyContext<'_> {
@@ -30,6 +31,9 @@ impl ApplyContext<'_> {
         let known = self.state.agents.get(agent).ok_or_else(|| RefusalReason::NoAgent(agent.clone()))?;
         let presence = known.presence;
         for report in reports {
+            if report.is_cut_short {
+                self.record_forced_stop(agent, report);
+            }
             self.apply_report(agent, presence, report);
         }
         if complete && presence == Presence::NotLost {
@@ -37,6 +41,24 @@ impl ApplyContext<'_> {
             self.end_unreported_tasks(agent, &named);
         }
         Ok(Outcome::Done)
+    }
+
+    fn record_forced_stop(&mut self, agent: &AgentId, report: &TaskReport) {
+        let (Some(task), Some(machine)) = (self.state.tasks.get(&report.task), self.state.agents.get(agent))
+        else {
+            return;
+        };
+        if task.agent != *agent || report.seq <= task.seq || mutants::is_enabled(Mutant::ForgetForcedStop) {
+            return;
+        }
+        let stop = ForcedStop {
+            at: self.state.now,
+            host: machine.info.hostname.clone(),
+            grace_seconds: task.app.task_kill_grace_period_seconds,
+        };
+        if let Some(entry) = self.entry_of(&report.task) {
+            entry.forced_stop = Some(Arc::new(stop));
+        }
     }
 
     fn apply_report(&mut self, agent: &AgentId, presence: Presence, report: &TaskReport) {

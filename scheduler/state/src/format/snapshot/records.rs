@@ -296,6 +296,8 @@ pub(super) struct AppRecord {
     pub(super) was_behind_traefik: bool,
     #[serde(skip)]
     pub(super) scheduled_runs: Option<crate::model::ScheduledRuns>,
+    #[serde(skip)]
+    pub(super) forced_stop: Option<crate::model::ForcedStop>,
 }
 
 base::tagged_fields!(AppRecord {
@@ -324,6 +326,7 @@ base::tagged_fields!(AppRecord {
     33 scale_decisions = Vec::new();
     34 was_behind_traefik = false;
     35 scheduled_runs = None;
+    36 forced_stop = None;
 });
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -724,6 +727,7 @@ impl AppRecord {
             scale_decisions: entry.scale_decisions.to_vec(),
             was_behind_traefik: entry.was_behind_traefik && format.since_0_6(),
             scheduled_runs: entry.scheduled_runs.as_deref().copied(),
+            forced_stop: entry.forced_stop.as_deref().cloned(),
         }
     }
 }

@@ -307,6 +307,7 @@ fn entry(record: AppRecord) -> Result<AppEntry, SnapshotError> {
         scale_decisions: record.scale_decisions.into(),
         was_behind_traefik: record.was_behind_traefik,
         scheduled_runs: record.scheduled_runs.map(Box::new),
+        forced_stop: record.forced_stop.map(Arc::new),
         ..AppEntry::new(current)
     })
 }

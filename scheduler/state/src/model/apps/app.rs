@@ -66,6 +66,8 @@ pub struct AppEntry {
     pub(crate) was_behind_traefik: bool,
     /// Set if the app has a `schedule`.
     pub(crate) scheduled_runs: Option<Box<crate::model::ScheduledRuns>>,
+    /// The last time that a task had to be killed although it could write to a volume.
+    pub forced_stop: Option<Arc<crate::model::ForcedStop>>,
     /// Derived: how many tasks the app has, by kind.
     pub task_summary: TaskSummary,
     /// Derived: the tasks per attribute value, for constraints that depend on them.
@@ -99,6 +101,7 @@ impl AppEntry {
             scale_decisions: Arc::default(),
             was_behind_traefik: false,
             scheduled_runs: None,
+            forced_stop: None,
             task_summary: TaskSummary::default(),
             unsettled: UnsettledTasks::default(),
         }

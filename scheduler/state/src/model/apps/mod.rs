@@ -7,6 +7,7 @@ pub(crate) mod definition_changes;
 pub(crate) mod dependency_conditions;
 pub(super) mod deployment;
 pub(crate) mod expiry;
+pub(super) mod forced_stop;
 pub(crate) mod group;
 pub(crate) mod group_command;
 pub(crate) mod group_releases;

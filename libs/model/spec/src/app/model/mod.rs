@@ -19,6 +19,7 @@ mod pod;
 mod route;
 mod saved_files;
 mod shared_volumes;
+mod stopping;
 mod strategies;
 mod written;
 
@@ -34,6 +35,7 @@ pub use pod::*;
 pub use route::*;
 pub use saved_files::{CheckpointSpec, ResultsSpec};
 pub use shared_volumes::SharedVolume;
+pub use stopping::{KILL_GRACE_MILLIS, VOLUME_GRACE_MILLIS};
 pub use strategies::*;
 
 use std::sync::Arc;
@@ -52,14 +54,6 @@ pub fn whole_as_integer<S: Serializer>(value: &f64, serializer: S) -> Result<S::
         serializer.serialize_f64(*value)
     }
 }
-
-/// Time that an agent and its runtime have to carry out SIGKILL at the end of a lease.
-const LEASE_MARGIN_MILLIS: u64 = 4_000;
-/// The clocks of an agent and a leader may differ by one part in this many.
-const CLOCK_RATE_DIVISOR: u64 = 100;
-/// The whole margin for agents of 0.3. They also count messages of the leader that were long on their way, and their standby
-/// process may begin to count some seconds late.
-const STOP_MARGIN_MILLIS: u64 = 30_000;
 
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
@@ -256,35 +250,6 @@ impl App {
         self.version_info.map_or(self.version, |info| info.last_config_change_at)
     }
 
-    /// Returns the time between SIGTERM and SIGKILL when a task of this app is killed.
-    pub fn kill_grace_millis(&self) -> u64 {
-        self.task_kill_grace_period_seconds.map_or(KILL_GRACE_MILLIS, |seconds| u64::from(seconds) * 1000)
-    }
-
-    /// Returns the time without a leader after which an agent begins to end a task by itself; `None` if it never does.
-    pub fn stop_after_millis(&self) -> Option<u64> {
-        let of_failover = self.failover.map(|failover| failover.lease_seconds);
-        Some(u64::from(of_failover.or(self.unreachable_strategy.stop_after_seconds())?) * 1000)
-    }
-
-    /// Returns how long a task still has from SIGTERM to SIGKILL when its agent has had no leader for `silence_millis`; `None` if
-    /// it runs on. The later it gets SIGTERM, the shorter the time: SIGKILL comes when the leader expects it.
-    pub fn isolated_grace_millis(&self, silence_millis: u64) -> Option<u64> {
-        let late_millis = silence_millis.checked_sub(self.stop_after_millis()?)?;
-        Some(self.kill_grace_millis().saturating_sub(late_millis))
-    }
-
-    /// Returns the time after the last renewal of its lease at which such a task has surely ended.
-    pub fn lease_over_millis(&self) -> Option<u64> {
-        let lease = self.stop_after_millis()?;
-        Some(lease + lease / CLOCK_RATE_DIVISOR + self.kill_grace_millis() + LEASE_MARGIN_MILLIS)
-    }
-
-    /// Returns the time without a session after which an agent of 0.3, which renews no leases, has surely ended such a task.
-    pub fn surely_stopped_after_millis(&self) -> Option<u64> {
-        Some(self.stop_after_millis()? + self.kill_grace_millis() + STOP_MARGIN_MILLIS)
-    }
-
     /// Whether the app uses the agent's network.
     pub fn is_host_mode(&self) -> bool {
         self.networks.iter().all(|network| network.mode == NetworkMode::Host)
@@ -422,6 +387,3 @@ impl serde::de::Visitor<'_> for JsonAppVisitor {
         App::from_json(bytes).map(JsonApp).map_err(E::custom)
     }
 }
-
-/// Default time between SIGTERM and SIGKILL when the app names none (Mesos' agent default).
-pub const KILL_GRACE_MILLIS: u64 = 3_000;

@@ -56,7 +56,10 @@ fn memory_limit(pod: &Pod, executor: ExecutorResources) -> Option<RawLimit> {
 fn longest_grace_period(pod: &Pod) -> Option<u32> {
     let named = |container: &PodContainer| container.lifecycle?.kill_grace_period_seconds;
     pod.all_containers().find_map(named)?;
-    let seconds = pod.all_containers().map(|it| named(it).unwrap_or(KILL_GRACE_MILLIS as f64 / 1000.0));
+    let default_millis = |container: &PodContainer| {
+        if pod.lets_write(container) { VOLUME_GRACE_MILLIS } else { KILL_GRACE_MILLIS }
+    };
+    let seconds = pod.all_containers().map(|it| named(it).unwrap_or(default_millis(it) as f64 / 1000.0));
     Some(seconds.fold(0.0, f64::max).ceil() as u32)
 }
 

@@ -67,7 +67,7 @@ const FIELDS: &[Field] = &[
     Field(
         "containers[].lifecycle.killGracePeriodSeconds",
         Number,
-        "Time from SIGTERM to SIGKILL; 3 without it.",
+        "Time from SIGTERM to SIGKILL; 3 without it, or 30 with a writable volume.",
     ),
     Field(
         "initContainers[]",

@@ -224,7 +224,7 @@ app_fields! {
     /// Time from leaving DNS to SIGTERM; without it, a second more than clients may have cached the task.
     39 task_kill_delay_seconds "taskKillDelaySeconds": optional u32, read count, stored plain,
         shown One(Integer), after "taskKillGracePeriodSeconds", extension Rollout;
-    /// Time from SIGTERM to SIGKILL; 3 without it.
+    /// Time from SIGTERM to SIGKILL; 3 without it, or 30 with a writable volume.
     23 task_kill_grace_period_seconds "taskKillGracePeriodSeconds": optional u32, read count, stored plain,
         shown One(Integer), after "maxLaunchDelaySeconds";
     /// Gives the task a terminal.
