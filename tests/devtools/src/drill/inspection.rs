@@ -43,7 +43,7 @@ impl Witnesses<'_> {
             let age = volume["mirror"]["ageSeconds"].as_u64();
             volume["mirror"]["host"] != volume["host"] && age.is_some_and(|age| age <= MIRROR_AGE_MAX_SECONDS)
         });
-        if mirrored.count() < 3 {
+        if mirrored.count() < 5 {
             lacks("not every volume has a current mirror".to_owned());
         }
         // A problem is right while anything is wrong, and an alert while there is a problem.

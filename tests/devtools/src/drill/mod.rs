@@ -9,6 +9,7 @@ mod members;
 mod operator;
 mod plan;
 mod recovery;
+mod restores;
 mod round;
 mod rules;
 mod steps;

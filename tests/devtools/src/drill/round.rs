@@ -9,6 +9,7 @@ use super::laptop::{items, now, pause, text};
 use super::operator::{Operator, advice_on_copy, gist};
 use super::plan::Plan;
 use super::recovery;
+use super::restores::LiveRows;
 use super::rules::{self, Finding, Period, RESOURCES, Rule};
 use super::steps::{BACKUP, Effect, Ending, Line, RELEASE, SECOND_USER, line};
 use super::team::{Cast, Team, filled};
@@ -195,11 +196,21 @@ impl<'a> Site<'a> {
             is_release_live = self.team.check_release()?;
         }
         // A new release keeps a wrong one from being found again in each round.
-        let mut last = if is_release_live { vec![BACKUP] } else { vec![RELEASE, BACKUP] };
-        Ok(passes(operator.work_until(|| witnesses.unsettled())?)
-            && passes(Vec::from_iter(
-                self.team.run_all(&mut last, cast).err().map(|it| Finding(Rule::Settling, it.1)),
-            )))
+        let mut last = if is_release_live { vec![] } else { vec![RELEASE] };
+        if !passes(operator.work_until(|| witnesses.unsettled())?) {
+            return Ok(false);
+        }
+        let backed_up = self.team.run_all(&mut last, cast).and_then(|()| self.back_up(cast));
+        Ok(passes(Vec::from_iter(backed_up.err().map(|it| Finding(Rule::Settling, it.1)))))
+    }
+
+    /// Makes a backup, and checks that it has the rows that were there before.
+    fn back_up(&mut self, cast: &Cast<'_>) -> Result<(), Finding> {
+        let before = wait_until("the shop's rows", || LiveRows::read(self.witnesses))
+            .map_err(|error| Finding(Rule::Settling, gist(&error)))?;
+        self.team.run_all(&mut vec![BACKUP], cast)?;
+        before.check_backup(self.witnesses);
+        Ok(())
     }
 
     fn check_writes(&mut self) -> anyhow::Result<()> {

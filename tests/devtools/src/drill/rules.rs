@@ -1,4 +1,4 @@
-//! The five rules, as functions of the drill's records. None of them knows a step.
+//! The six rules, as functions of the drill's records. None of them knows a step.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,6 +17,8 @@ pub(super) enum Rule {
     Commands,
     /// Everything is protected again, and nothing grows.
     Settling,
+    /// A backup that is reported as good has the rows that were there at its time.
+    Backups,
 }
 
 /// A broken rule.
@@ -44,6 +46,23 @@ pub(super) fn lost_writes(
         Vec::from_iter(acknowledged.iter().filter(|write| !stored.contains(&write.0) && !may_go(write)));
     let (first, last) = (lost.first()?.0, lost.last()?.0);
     Some(Finding(Rule::Writes, format!("{} orders are gone unannounced, from {first} to {last}", lost.len())))
+}
+
+/// Rule 6. `before` has the rows that were there when the backup began.
+pub(super) fn incomplete_backup(
+    name: &str,
+    before: &BTreeSet<Timestamp>,
+    restored: &BTreeSet<Timestamp>,
+) -> Option<Finding> {
+    if before.is_empty() {
+        return Some(Finding(Rule::Backups, format!("{name} had no rows to save")));
+    }
+    let missing = Vec::from_iter(before.difference(restored));
+    let first = missing.first()?;
+    Some(Finding(
+        Rule::Backups,
+        format!("the backup of {name} lacks {} of {} rows, from {first} on", missing.len(), before.len()),
+    ))
 }
 
 /// How long visitors may fail before Gantry has to say so.
@@ -144,6 +163,15 @@ mod tests {
             );
             assert_eq!(lost_writes(&[write], &[write.0].into(), &[]), None);
         }
+    }
+
+    #[test]
+    fn a_backup_may_have_later_rows_but_must_have_all_earlier_ones() {
+        let rows = |times: &[u64]| BTreeSet::from_iter(times.iter().copied().map(Timestamp::from_millis));
+        let is_found =
+            |before, restored| incomplete_backup("orders", &rows(before), &rows(restored)).is_some();
+        assert!(!is_found(&[1, 2], &[1, 2, 3]));
+        assert!(is_found(&[1, 2], &[1, 3]) && is_found(&[1], &[]) && is_found(&[], &[]));
     }
 
     #[test]
