@@ -16,6 +16,11 @@ fn everything_that_0_6_has_stored_opens() -> anyhow::Result<()> {
     open_disks_of("0.6.0")
 }
 
+#[test]
+fn everything_that_0_7_has_stored_opens() -> anyhow::Result<()> {
+    open_disks_of("0.7.0")
+}
+
 fn open_disks_of(release: &str) -> anyhow::Result<()> {
     let mut cluster = ProcessCluster::new()?;
     let disks = root().join("scheduler/fixtures/releases").join(release).join("disks.tar.gz");
