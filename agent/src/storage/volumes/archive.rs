@@ -195,13 +195,24 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_would_fill_the_disk_is_refused_from_its_header() {
-        let mut header = tar::Header::new_gnu();
-        header.set_path("data/rows").unwrap();
-        header.set_mode(0o644);
-        header.set_size(1 << 60);
-        header.set_cksum();
-        assert_eq!(unpacked(header.as_bytes()).unwrap_err().kind(), ErrorKind::StorageFull);
+    fn zeros_need_no_space_although_the_archive_does_not_mark_them_as_holes() {
+        let mut content = vec![0; 8 << 20];
+        (0..8).for_each(|block| content[block << 20] = 1);
+        let archive = packed(|root| {
+            fs::create_dir(root.join("data")).unwrap();
+            fs::write(root.join("data/rows"), &content).unwrap();
+        });
+        assert!(archive.len() > content.len());
+
+        let (target, mut needed) = (tempfile::tempdir().unwrap(), 0);
+        let admit = |_: &Path, bytes| {
+            needed += bytes;
+            Ok(())
+        };
+        blobs::unpack_tar(archive.as_slice(), target.path(), admit).unwrap();
+        let rows = target.path().join("data/rows");
+        assert_eq!(needed, 8 * 4096);
+        assert!(rows.metadata().unwrap().blocks() * 512 < MIB && fs::read(rows).unwrap() == content);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use rustix::fs::{AtFlags, Timespec};
 
 use crate::block::{BLOCK_BYTES, invalid, is_zero};
 use crate::tar_reader::{TarEntry, TarKind, TarReader};
-use crate::write::{allow_changes, create_file, hard_link, make_directory, unlink};
+use crate::write::{PAGE_BYTES, allow_changes, create_file, hard_link, make_directory, unlink};
 
 /// The mode of a directory that only the paths of other entries name.
 const IMPLIED_MODE: u32 = 0o755;
@@ -22,8 +22,9 @@ const EARLY_WRITEBACK_BYTES: u64 = 256 << 10;
 /// Unpacks an archive into `directory`, which is out of the reach of tasks, and syncs it. Only root restores owners. The
 /// checksum comes last, so nothing may use the files before this has succeeded.
 ///
-/// `admit` gets the path of an entry and the bytes about to be written: all of them before the entry is created, and again
-/// before each block. Its error ends the unpacking.
+/// Pages of zeros become holes, whether or not the archive marks them, so the space that a file needs is not known beforehand.
+/// `admit` gets the path of an entry and the bytes about to be written: 0 before the entry is created, and then those of each
+/// block that has any. Its error ends the unpacking.
 pub fn unpack_tar(
     input: impl Read,
     directory: &Path,
@@ -33,12 +34,37 @@ pub fn unpack_tar(
     let mut unpacker = TarUnpacker { root: look_at(directory)?, open: Vec::new() };
     while let Some(entry) = reader.next_entry()? {
         if !entry.path.as_os_str().is_empty() {
-            admit(&entry.path, reader.data_bytes())?;
+            admit(&entry.path, 0)?;
             unpacker.create(&entry, &mut reader, &mut admit).map_err(naming(Path::new(""), &entry.path))?;
         }
     }
     unpacker.enter(Path::new(""))?;
     sync_file_system(&unpacker.root)
+}
+
+/// Writes the pages of `data` that are not all zeros to a new file, if `admit` accepts their size.
+fn write_sparsely(
+    file: &File,
+    offset: u64,
+    data: &[u8],
+    admit: impl FnOnce(u64) -> io::Result<()>,
+) -> io::Result<()> {
+    let has_data = Vec::from_iter(data.chunks(PAGE_BYTES).map(|page| !is_zero(page)));
+    let pages = has_data.iter().filter(|has_data| **has_data).count();
+    if pages == 0 {
+        return Ok(());
+    }
+    admit((pages * PAGE_BYTES) as u64)?;
+
+    let mut start = 0;
+    for run in has_data.chunk_by(bool::eq) {
+        let end = data.len().min(start + run.len() * PAGE_BYTES);
+        if run[0] {
+            file.write_all_at(&data[start..end], offset + start as u64)?;
+        }
+        start = end;
+    }
+    Ok(())
 }
 
 struct TarUnpacker {
@@ -116,10 +142,7 @@ impl TarUnpacker {
                 let mut buffer = vec![0; content.data_bytes().min(BLOCK_BYTES) as usize];
                 while let Some(offset) = content.next_data() {
                     let length = content.read(&mut buffer)?;
-                    admit(&entry.path, length as u64)?;
-                    if !is_zero(&buffer[..length]) {
-                        file.write_all_at(&buffer[..length], offset)?;
-                    }
+                    write_sparsely(&file, offset, &buffer[..length], |bytes| admit(&entry.path, bytes))?;
                 }
                 if *size >= EARLY_WRITEBACK_BYTES {
                     // Linux starts to write the file, so the disk works while the next ones arrive.

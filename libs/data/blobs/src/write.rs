@@ -16,7 +16,7 @@ use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource};
 use crate::tree::{Tree, TreeEntry, TreeEntryKind};
 
 /// The smallest hole that file systems have.
-const PAGE_BYTES: usize = 4096;
+pub(crate) const PAGE_BYTES: usize = 4096;
 
 /// A user and a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
