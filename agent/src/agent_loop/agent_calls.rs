@@ -8,7 +8,9 @@ use spec::task::runtime::RuntimeKind;
 use spec::wire::{StreamError, TaskControl};
 use tokio::sync::oneshot;
 use tracing::debug;
-use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};
+use transfer::{
+    AgentCall, HostPathAction, HostPathCall, TransferBody, TransferError, TransferResult, tunnel,
+};
 
 use super::AgentLoop;
 use super::operations::AgentEvent;
@@ -19,7 +21,7 @@ use crate::log_archiver::LogArchiver;
 use crate::sandbox::task_view::TaskView;
 use crate::storage::data_dir::DataDir;
 use crate::storage::volumes::snapshots::Snapshots;
-use crate::storage::volumes::{backup_calls, copy_calls, mirror_calls, transfer_calls};
+use crate::storage::volumes::{backup_calls, copy_calls, host_paths, mirror_calls, transfer_calls};
 use crate::task::{Runtime, not_running};
 use crate::trees::TreeCache;
 
@@ -143,6 +145,10 @@ impl AgentLoop {
                 .stopped
                 .as_ref()
                 .is_some_and(|instance| self.core.may_write_to(&call.directory, instance)),
+            AgentCall::HostPath(HostPathCall {
+                action: HostPathAction::PutInPlace { replaced: Some(replaced), stopped },
+                ..
+            }) => self.core.may_write_to(replaced, stopped),
             AgentCall::Copy(call) => {
                 // The changed files of a task may be listed and read while it runs.
                 let is_read = matches!(
@@ -198,6 +204,7 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
         AgentCall::Mirror(call) => {
             mirror_calls::answer(context.snapshots, call, context.is_volume_in_use, body).await
         }
+        AgentCall::HostPath(call) => host_paths::answer(context.disk, call, context.is_volume_in_use).await,
         AgentCall::PackSnapshot(key, pause_millis_max) => context.snapshots.pack(key, pause_millis_max).await,
         AgentCall::KeepVolume(at, name) => {
             super::task_writes::keep_volume(context.runtime, &context.disk, at, name).await
@@ -238,7 +245,7 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
         }
         AgentCall::SearchLogs => context.archiver?.search(body).await,
         AgentCall::ShipLogs(is_on) => context.archiver?.ship(is_on, body).await,
-        AgentCall::MeasureVolumes => transfer_calls::measure(context.disk.volumes(), body).await,
+        AgentCall::MeasureVolumes => transfer_calls::measure(context.disk, body).await,
         AgentCall::ProbeNetwork(machines) => {
             crate::network::probe(machines, context.disk.root().to_owned()).await
         }

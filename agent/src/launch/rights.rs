@@ -33,9 +33,6 @@ const SHARED_USER: u32 = 65_534;
 /// needs no access token.
 const SERVICE_USERS: RangeInclusive<u32> = 61_184..=65_519;
 
-/// Directories with links such as `/var/run` and `/etc/localtime`. A task that could replace those controls the machine anyway.
-const SYSTEM_DIRECTORIES: [&str; 5] = ["/", "/dev", "/etc", "/run", "/var"];
-
 /// The secrets of one launch. They are never logged.
 #[derive(Default)]
 pub(crate) struct LaunchSecrets {
@@ -135,18 +132,13 @@ fn uses_rights_of_user(app: &App) -> bool {
     !has_image(app) || fetches_files(app)
 }
 
-/// Returns an error if a link leads out of the directory that a host path has to be in. What a policy names may itself be a link, a
-/// file or missing, unless it is inside another allowed directory, where a task may have put that link.
+/// Returns an error if a link leads out of the directory that a host path has to be in. That may itself be a link, a file or
+/// missing.
 fn check_links(policy: &Policy, app: &App) -> Result<(), RuntimeError> {
     for volume in app.container.iter().flat_map(|container| &container.volumes) {
         let Volume::Host { host_path, .. } = volume else { continue };
-        if policy.allowed_root_of(host_path) == Some(ALL) {
-            continue;
-        }
         let path = Path::new(host_path);
-        let roots = policy.host_paths.iter().flatten().map(Path::new).filter(|root| path.starts_with(root));
-        let of_tasks = roots.clone().filter(|root| !SYSTEM_DIRECTORIES.map(Path::new).contains(root));
-        let Some(root) = of_tasks.min().or(roots.max()).filter(|root| *root != path) else { continue };
+        let Some(root) = policy.trusted_part_of(host_path).filter(|root| *root != path) else { continue };
         let checked = match root.canonicalize().and_then(|root| ConfinedDir::open(&root)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             opened => opened.and_then(|opened| opened.check_no_link(path.strip_prefix(root).unwrap_or(path))),

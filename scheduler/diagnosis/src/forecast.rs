@@ -12,7 +12,7 @@ use planner::placement::{AgentIndex, PlanOptions, TaskDemand, place};
 use serde::{Deserialize, Serialize};
 use spec::app::{App, UnreachableStrategy};
 use spec::wire::RestartStage;
-use state::{Agent, Goal, Majority, Presence, ReplicaRole, State, Task, Volume};
+use state::{Agent, Goal, Majority, Presence, ProtectionGap, ReplicaRole, State, Task, Volume};
 
 use crate::limits::FORECAST_TASKS_MAX;
 
@@ -45,6 +45,8 @@ pub enum Fate {
     KeepsMajority { left: Majority, loses_primary: bool },
     #[error("loses its majority: only {0} stay")]
     LosesMajority(Majority),
+    #[error("{fate}; no mirror or backup has its data in {places}")]
+    LeavesData { fate: Box<Fate>, places: String },
 }
 
 /// The memory that a task lacks.
@@ -67,17 +69,25 @@ impl Fate {
             Self::NoRoom(_) | Self::NoRoomAtMirror { .. } => "doesNotFit",
             Self::NoMachine | Self::NoMirror { .. } | Self::LosesMajority(_) => "down",
             Self::Interrupted => "interrupted",
+            Self::LeavesData { fate, .. } => fate.keyword(),
         }
     }
 
     /// Whether the other machines lack the memory.
     pub fn lacks_room(&self) -> bool {
-        matches!(self, Self::NoRoom(_) | Self::NoRoomAtMirror { .. } | Self::Serves { shortage: Some(_), .. })
+        matches!(
+            self.of_tasks(),
+            Self::NoRoom(_) | Self::NoRoomAtMirror { .. } | Self::Serves { shortage: Some(_), .. }
+        )
     }
 
     /// Whether the app does not come back on the other machines.
     pub fn stays_down(&self) -> bool {
-        matches!(self, Self::NoMachine | Self::NoMirror { .. } | Self::LosesMajority(_))
+        matches!(self.of_tasks(), Self::NoMachine | Self::NoMirror { .. } | Self::LosesMajority(_))
+    }
+
+    fn of_tasks(&self) -> &Self {
+        if let Self::LeavesData { fate, .. } = self { fate } else { self }
     }
 }
 
@@ -97,7 +107,7 @@ pub fn outlook(state: &State, options: PlanOptions<'_>) -> Outlook {
     agents.cold_sort_by_key(|agent| Reverse(agent.expected_mib()));
     let mut index = AgentIndex::default();
     let watched = agents.into_iter().take(WATCHED_MAX).map(|agent| {
-        let mut fates = fates_after_loss(&mut index, state, agent, options);
+        let mut fates = fates_of_tasks(&mut index, state, agent, options);
         fates.retain(|_, fate| {
             fate.lacks_room() || fate.stays_down() || matches!(fate, Fate::Restarts { tasks: 2.., .. })
         });
@@ -113,6 +123,21 @@ pub fn fates_after_loss(
     lost: &Agent,
     options: PlanOptions<'_>,
 ) -> Fates {
+    let mut fates = fates_of_tasks(index, state, lost, options);
+    for (name, fate) in &mut fates {
+        let Some(entry) = state.app_by_path(name) else { continue };
+        let mut left = state.data_places(&entry.app);
+        left.retain(|place| place.gap.is_some_and(|gap| gap != ProtectionGap::NoData));
+        if !left.is_empty() {
+            let places = Vec::from_iter(left.into_iter().map(|place| place.name)).join(", ");
+            *fate = Fate::LeavesData { fate: Box::new(fate.clone()), places };
+        }
+    }
+    fates
+}
+
+/// Like [`fates_after_loss`], without regard to data outside of volumes.
+fn fates_of_tasks(index: &mut AgentIndex, state: &State, lost: &Agent, options: PlanOptions<'_>) -> Fates {
     let (mut after, mut fates) = (state.clone(), Fates::new());
     let mut moving: BTreeMap<&AppId, Vec<&Arc<Task>>> = BTreeMap::new();
     for task in state.tasks_on(&lost.id) {

@@ -81,6 +81,8 @@ pub enum Mutant {
     ForgetShrinking,
     /// A volume is backed up once the app that has excluded it is removed.
     ForgetExclusion,
+    /// The backup of an empty anchor counts as that of its directory, once the two are linked.
+    KeepEmptyBackup,
     /// Each volume of a lost cluster gets its own last backup, although a round has ended between two connected ones.
     MixInstants,
     /// A rehearsal acts like the cluster that it is a copy of.

@@ -1,7 +1,7 @@
 //! I58: a cluster prunes only its own backups and never the last of a subject, and after its loss no task starts without its data.
 //! The last backup before a wipe is kept and reported for two days.
 //! A volume stays excluded from backups after its apps are removed. Connected volumes return as of one instant, and a rehearsal starts
-//! and saves nothing.
+//! and saves nothing. A host path counts as backed up only if the last backup has read it.
 //!
 //! These histories run on one state, as those of volumes do. Rounds succeed or fail while days pass, and the cluster is lost and
 //! comes back from its last saved state. The state, the plan and the retention rule are the product's.
@@ -11,11 +11,12 @@ use std::collections::BTreeMap;
 use base::ids::DeploymentId;
 use serde_json::json;
 use spec::backups::{BackupSnapshot, BackupSubject, RECENT_SECONDS, Retention};
+use spec::task::host_paths::HostPathObstacle;
 use spec::task::volumes::VolumeKey;
 use spec::wire::{AgentInfo, TaskState};
-use state::testing::cluster::{TestState, info_with_disk, resident, with_cache};
+use state::testing::cluster::{TestState, info_with_disk, resident, with_cache, with_host_path};
 use state::{
-    BackupCommand, BackupResult, BackupSettings, Command, State, VolumeCommand, VolumeStep,
+    BackupCommand, BackupResult, BackupSettings, Command, HostPathNote, State, VolumeCommand, VolumeStep,
     VolumeTransferKind,
 };
 
@@ -75,6 +76,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         }
     }
     history.change_exclusions()?;
+    history.link_host_path()?;
     crate::replay::check(history.restored.clone(), &mut history.cluster)?;
     history.rehearse()
 }
@@ -100,6 +102,49 @@ impl BackupHistory {
                 return Err(format!("the exclusion of a volume from backups is no longer {is_excluded}"));
             }
         }
+        Ok(())
+    }
+
+    /// Backs up an anchor, as earlier releases did too, while its directory gains and loses an obstacle.
+    fn link_host_path(&mut self) -> Result<(), String> {
+        const ANCHOR: &str = "/site/host.srv--db";
+        let (volume, on) = (VolumeKey::first_of_shared(ANCHOR), self.cluster.agent(0));
+        self.cluster.deploy(vec![with_host_path("any")]);
+        self.cluster.run(Command::Volume(VolumeCommand { volume, id: 0, step: VolumeStep::Create { on } }));
+        let volume = self.cluster.state.shared_claim(ANCHOR).ok_or("the anchor is missing")?.key();
+        let subject = BackupSubject::Volume(volume.clone());
+
+        let (mut is_linked, mut has_read) = (false, false);
+        for _ in 0..10 {
+            if self.rng.bool() {
+                is_linked = self.rng.bool();
+                has_read &= is_linked;
+                let obstacle = if is_linked { None } else { Some(HostPathObstacle::NetworkShare) };
+                let step = VolumeStep::NoteHostPath(HostPathNote { path: "/srv/db".into(), obstacle });
+                self.cluster.run(Command::Volume(VolumeCommand { volume: volume.clone(), id: 0, step }));
+            } else {
+                has_read = is_linked;
+                let result =
+                    BackupResult::Succeeded { began_at: self.cluster.state.now, bytes: is_linked.into() };
+                let (repository, subject) = (REPOSITORY.into(), subject.clone());
+                self.cluster.run(Command::Backup(BackupCommand::Finish {
+                    repository,
+                    subject,
+                    served: 1,
+                    result,
+                }));
+            }
+
+            let state = State::restore(self.cluster.state.snapshot()).map_err(|error| error.to_string())?;
+            let best = state.volume(&state.volumes[&volume]).best_replica(None);
+            if best.is_some() != has_read {
+                return Err(format!(
+                    "a host path has the backup {best:?}, and the last has read it: {has_read}"
+                ));
+            }
+        }
+        self.cluster.remove("/site/db");
+        self.cluster.complete_all();
         Ok(())
     }
 

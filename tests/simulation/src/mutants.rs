@@ -57,6 +57,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::ForgetUnrestored), 10),
     (SimMutant::Master(MasterMutant::ForgetShrinking), 30),
     (SimMutant::Master(MasterMutant::ForgetExclusion), 10),
+    (SimMutant::Master(MasterMutant::KeepEmptyBackup), 10),
     (SimMutant::Master(MasterMutant::MixInstants), 10),
     (SimMutant::Master(MasterMutant::TrustFutureDates), 10),
     (SimMutant::Master(MasterMutant::PruneAfterJump), 10),

@@ -3,6 +3,7 @@
 mod bad_day;
 mod bucket;
 mod example_shop;
+mod host_paths;
 
 use std::fs;
 use std::ops::Range;

@@ -143,6 +143,9 @@ impl BackupWork {
             BackupAction::SaveVolumes { volumes, pause_millis_max } => {
                 let (keys, directories): (Vec<_>, Vec<_>) = volumes.into_iter().unzip();
                 let (snapshots, on_disk) = (&self.agent.snapshots, self.agent.disk.volumes());
+                let links =
+                    || directories.iter().map(|key| on_disk.host_link(key)).collect::<io::Result<Vec<_>>>();
+                let links_before = links()?;
                 let begun = directories.iter().map(|key| on_disk.begin_capture(key, Capture::in_place));
                 let (mut captures, _staging): (Vec<_>, Vec<_>) = begun.collect::<io::Result<_>>()?;
                 self.with_runtime(|| snapshots.check_room(&captures))?;
@@ -151,6 +154,9 @@ impl BackupWork {
                 let pause_max = Duration::from_millis(pause_millis_max);
                 let pause =
                     self.with_runtime(|| snapshots.capture(&directories, &mut captures, pause_max))?;
+                if links()? != links_before {
+                    return Err(io::Error::other("a restore has replaced a host path while it was read"));
+                }
                 directories.iter().take(1).for_each(|key| on_disk.note_strain(key, true, pause.strain));
                 // The instant comes after the upload of the resting files, which may take hours.
                 let at = at.plus_millis((pause.began_at - called_at).as_millis() as u64);

@@ -90,12 +90,17 @@ pub(crate) async fn answer_transfer(
         let key = key.clone();
         on_disk(&disk, move |disk| disk.volumes().begin_copy(&key)).await?;
     }
+    let mut source = blobs::Source::from(&disk.volumes().path(&key));
     if matches!(call.action, VolumeAction::Scan | VolumeAction::Pack) {
-        // The result would pass for the current data.
         let key = key.clone();
-        on_disk(&disk, move |disk| check_not_superseded(&disk.volumes().path(&key))).await?;
+        let open = move |disk: &DataDir| {
+            // The result would pass for the current data.
+            check_not_superseded(&disk.volumes().path(&key))?;
+            disk.volumes().source(&key)
+        };
+        source = on_disk(&disk, open).await?;
     }
-    let answer = transfer_calls::answer(disk.volumes(), call, is_in_use, body).await?;
+    let answer = transfer_calls::answer(disk.volumes(), source, call, is_in_use, body).await?;
     if completes {
         on_disk(&disk, move |disk| disk.volumes().finish_copy(&key)).await?;
     }

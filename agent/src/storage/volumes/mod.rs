@@ -1,7 +1,8 @@
 //! The agent's part of persistent volumes: directories that outlive the tasks that use them.
 //!
 //! `copies` lists them, sets them aside and deletes them. `snapshots` captures them while the `freezer` pauses their tasks, and
-//! `mirrors` applies such snapshots. The `*_calls` modules answer the leader, which decides what is copied where.
+//! `mirrors` applies such snapshots. `host_paths` keeps the files of some at paths of the machine. The `*_calls` modules answer the
+//! leader, which decides what is copied where.
 
 mod archive;
 pub(crate) mod backup_calls;
@@ -9,6 +10,7 @@ mod copies;
 pub(crate) mod copy_calls;
 mod emptied;
 pub(crate) mod freezer;
+pub(crate) mod host_paths;
 pub(crate) mod mirror_calls;
 mod mirrors;
 mod open_files;
@@ -30,6 +32,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use spec::app::{App, SharedVolume};
+use spec::task::host_paths::ANCHOR_PREFIX;
 use spec::task::runtime::RuntimeKind;
 use spec::task::volumes::{SharedCopy, VolumeKey};
 use spec::wire::volume_copies::{CopyContent, SnapshotStrain};
@@ -159,6 +162,9 @@ impl Volumes {
             let place = places.iter().find(|place| place.id == app.shared_volume_id(name));
             let place =
                 place.ok_or_else(|| io::Error::other(format!("its shared volume {name} was deleted")))?;
+            if place.name.starts_with(ANCHOR_PREFIX) {
+                self.settle_host_path(&place.id, &place.parent)?;
+            }
             if place.has_data && !place.path().try_exists()? {
                 self.changed.notify_one();
                 return Err(io::Error::other(format!(

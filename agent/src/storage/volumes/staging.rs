@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use blobs::{Baseline, Capture, ScanMode, Tree};
+use blobs::{Baseline, Capture, ScanMode, Source, Tree};
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::{SnapshotLimit, SnapshotStrain};
 use system::disk_space::DiskSpace;
@@ -66,16 +66,16 @@ impl Volumes {
         check_space(self.space()?, need)
     }
 
-    /// Returns a new capture of a copy, and its staging directory. `begin` gets the paths of both.
+    /// Returns a new capture of a copy, and its staging directory. `begin` gets both.
     pub(crate) fn begin_capture(
         &self,
         key: &VolumeKey,
-        begin: impl FnOnce(&Path, &Path) -> io::Result<Capture>,
+        begin: impl FnOnce(Source, &Path) -> io::Result<Capture>,
     ) -> io::Result<(Capture, ScratchDir)> {
         check_exists(&self.path(key))?;
         check_not_superseded(&self.path(key))?;
         let staging = self.scratch()?;
-        Ok((begin(&self.path(key), staging.path())?, staging))
+        Ok((begin(self.source(key)?, staging.path())?, staging))
     }
 
     /// Notes which limit the last snapshot of a copy for its backup or its mirror has come close to.
@@ -113,7 +113,8 @@ impl Volumes {
     pub(crate) fn find_baseline(&self, key: &VolumeKey, mirrored: Tree) -> io::Result<()> {
         let progress = self.progress_of(key);
         let mut progress = locked(&progress);
-        let scan = blobs::scan(&self.path(key), ScanMode::Exact { previous: progress.scan.as_ref() })?;
+        let scan =
+            blobs::scan_source(self.source(key)?, ScanMode::Exact { previous: progress.scan.as_ref() })?;
         progress.baseline = Some(Baseline::new(mirrored, &scan).into());
         progress.scan = Some(scan);
         Ok(())

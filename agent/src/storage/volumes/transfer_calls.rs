@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use base::limits::MANIFEST_BYTES_MAX;
-use blobs::{BlockReader, BlockRef, BlockSource, Scan, ScanMode, Tree, TreeEntryKind, WriteOptions};
+use blobs::{BlockReader, BlockRef, BlockSource, Scan, ScanMode, Source, Tree, TreeEntryKind, WriteOptions};
+use fs_tree::handle::path_of;
 use spec::task::volumes::VolumeKey;
 use system::disk_space::DiskSpace;
 use system::files;
@@ -19,6 +20,7 @@ use super::archive;
 use super::{Volumes, check_takes_passes, earlier_copy, locked};
 use crate::host::free_space::{SpaceGuard, SpaceNeed, check_space};
 use crate::sandbox::ConfinedDir;
+use crate::storage::data_dir::DataDir;
 
 /// How long the result of a call is kept for the next one. After that, all files are read again.
 const KEPT_TIME: Duration = Duration::from_secs(3600);
@@ -46,9 +48,10 @@ pub(super) struct CopyProgress {
     pub(super) trusted_since: Option<Instant>,
 }
 
-/// Answers a call. `is_in_use`: a task that has to have ended for it may still run.
+/// Answers a call. `source` is what it reads of the copy. `is_in_use`: a task that has to have ended for it may still run.
 pub(crate) async fn answer(
     volumes: &Volumes,
+    source: Source,
     call: VolumeCall,
     is_in_use: bool,
     body: TransferBody,
@@ -59,7 +62,7 @@ pub(crate) async fn answer(
     let (path, progress) = (volumes.path(&call.directory), volumes.progress_of(&call.directory));
     let _kept = KeptProgress(progress.clone());
     Ok(match call.action {
-        VolumeAction::Scan => blocking(move || scan(&path, &mut locked(&progress))).await?.into(),
+        VolumeAction::Scan => blocking(move || scan(&path, source, &mut locked(&progress))).await?.into(),
         VolumeAction::Compare { pass } => {
             let manifest = body.into_bytes(MANIFEST_BYTES_MAX).await?;
             blocking(move || compare(&path, &mut locked(&progress), pass, &manifest)).await?.into()
@@ -101,7 +104,12 @@ pub(crate) async fn answer(
         VolumeAction::Pack => {
             TransferBody::written_by(move |out| {
                 check_exists(&path)?;
-                archive::pack(&path, out)
+                match source.graft().zip(call.directory.shared_name()) {
+                    Some((directory, name)) => {
+                        blobs::pack_selection(&path_of(directory), Path::new(name), &|_| true, out)
+                    }
+                    None => archive::pack(&path, out),
+                }
             })
             .started()
             .await?
@@ -120,11 +128,14 @@ pub(crate) async fn answer(
 }
 
 /// Answers with the bytes that each of the copies in the body takes on disk; `null` for one that cannot be read.
-pub(crate) async fn measure(volumes: &Volumes, body: TransferBody) -> TransferResult {
+pub(crate) async fn measure(disk: Arc<DataDir>, body: TransferBody) -> TransferResult {
     let keys: Vec<VolumeKey> = body.into_json(LIST_BYTES_MAX).await?;
-    let paths: Vec<_> = keys.iter().map(|key| volumes.path(key)).collect();
-    let used = |path: &Path| Some(ConfinedDir::open(path).ok()?.disk_usage(u64::MAX).ok()?.bytes);
-    let bytes: Vec<Option<u64>> = blocking(move || Ok(paths.iter().map(|path| used(path)).collect())).await?;
+    let used = move |key: &VolumeKey| {
+        let source = disk.volumes().source(key).ok()?;
+        let path = source.graft().map_or_else(|| disk.volumes().path(key), |graft| path_of(graft).join("."));
+        Some(ConfinedDir::open(&path).ok()?.disk_usage(u64::MAX).ok()?.bytes)
+    };
+    let bytes: Vec<Option<u64>> = blocking(move || Ok(keys.iter().map(used).collect())).await?;
     Ok(TransferBody::json(&bytes))
 }
 
@@ -171,9 +182,9 @@ pub(super) fn check_exists(path: &Path) -> io::Result<()> {
     }
 }
 
-fn scan(path: &Path, progress: &mut CopyProgress) -> io::Result<Vec<u8>> {
+fn scan(path: &Path, source: Source, progress: &mut CopyProgress) -> io::Result<Vec<u8>> {
     check_exists(path)?;
-    let scan = blobs::scan(path, ScanMode::Exact { previous: progress.scan.as_ref() })?;
+    let scan = blobs::scan_source(source, ScanMode::Exact { previous: progress.scan.as_ref() })?;
     Ok(progress.scan.insert(scan).tree.encode())
 }
 
@@ -268,7 +279,14 @@ mod tests {
     }
 
     async fn call(volumes: &Volumes, action: VolumeAction, body: TransferBody) -> TransferResult {
-        answer(volumes, VolumeCall { directory: key(), stopped: None, action }, false, body).await
+        answer(
+            volumes,
+            Source::from(&volumes.path(&key())),
+            VolumeCall { directory: key(), stopped: None, action },
+            false,
+            body,
+        )
+        .await
     }
 
     /// Copies once, and returns the size of the blocks. `meanwhile` runs after the scan.

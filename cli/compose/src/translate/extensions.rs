@@ -12,7 +12,7 @@ const PROTECTIVE: [(&str, &[&str], &str); 8] = [
     ("x-schedule", &["services"], "a service"),
     ("x-mirror", &["", "services", "volumes"], "a service"),
     ("x-failover", &["", "services", "volumes"], "a service"),
-    ("x-backup", &["services", "volumes"], "an entry of the top-level `volumes`"),
+    ("x-backup", &["services", "volumes", "mounts"], "an entry of the top-level `volumes`"),
     ("x-backup-dump", &["services"], "a service"),
     ("x-persistent", &["", "services", "mounts"], "a service or one of its mounts"),
 ];

@@ -1,6 +1,6 @@
 //! The names that a project, its services and its volumes have in a cluster.
 
-use std::fmt::Write as _;
+pub(super) use spec::task::host_paths::name_of_path as of_path;
 
 /// The label of an app that names its project.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
@@ -27,20 +27,6 @@ pub fn is_external_volume(id: &str) -> bool {
 /// Ids have only lower-case letters, digits and inner hyphens.
 pub(super) fn segment(name: &str) -> String {
     name.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-").trim_matches('-').to_owned()
-}
-
-/// Writes a path with the characters that the name of a volume may have.
-pub(super) fn of_path(path: &str) -> String {
-    let mut name = String::new();
-    for byte in path.trim_matches('/').bytes() {
-        match byte {
-            b'/' => name.push_str("--"),
-            b'_' | b'.' | b'-' => name.push(byte.into()),
-            _ if byte.is_ascii_alphanumeric() => name.push(byte.into()),
-            _ => _ = write!(name, "-{byte:02x}"),
-        }
-    }
-    name
 }
 
 /// Returns a regular expression for exactly this text.

@@ -10,19 +10,13 @@ use std::path::{Path, PathBuf};
 pub use self::folders::{KeptFolder, nested_volume};
 pub use self::named::is_deleted_by_down;
 use base::cold::ColdCollect;
+use spec::task::host_paths::{ANCHOR_PREFIX, ANCHORS_DIRECTORY, anchor_name, holds_no_data};
 
 use super::Surroundings;
 use super::definition::{ContainerMount, SharedMount};
 use super::draft::{AppDraft, push_unique};
-use super::names::of_path;
 use super::setting::Setting;
 use crate::project::Project;
-
-/// Paths of a machine that hold no data of a service.
-const SYSTEM_PATHS: &[&str] =
-    &["/dev", "/etc/localtime", "/etc/timezone", "/lib/modules", "/proc", "/run", "/sys", "/var/run"];
-/// Where a container has the empty volumes that keep it on the machine with its host directories.
-const ANCHORS: &str = "/.gantry";
 
 /// What the shared volumes of a project stand for on this machine, by their names.
 #[derive(Debug, Default)]
@@ -50,6 +44,8 @@ struct ServiceMount<'a> {
     is_read_only: bool,
     /// What `x-persistent` says about it.
     is_persistent: Option<bool>,
+    /// What `x-backup` says about it, if it is a path of the machine.
+    is_backed_up: Option<bool>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -148,9 +144,17 @@ fn mounts_of<'a>(
                 .into_iter()
                 .find_map(|scope| folders::persistence(project, scope, &source))
         });
+        let of_mount = project.mount_flag(&drafts[user].name, index, "x-backup");
+        if of_mount.is_some() && !matches!(source, MountSource::Host(_)) {
+            setting.warn(
+                "has `x-backup`, which is ignored here: it belongs to an entry of the top-level `volumes`",
+            );
+        }
+        let declared = setting.get("source").text().unwrap_or_default();
+        let is_backed_up = of_mount.or_else(|| project.volume_flag(&declared, "x-backup"));
         mounts.insert(
             target.clone(),
-            ServiceMount { setting, user, source, target, is_read_only, is_persistent },
+            ServiceMount { setting, user, source, target, is_read_only, is_persistent, is_backed_up },
         );
     }
     mounts.into_values().collect()
@@ -167,12 +171,18 @@ fn source_of(project: &Project, root: &Setting<'_>, mount: &Setting<'_>) -> Opti
         "volume" => {
             let options = &root.get("volumes").get(&source).value["driver_opts"];
             let is_bind = options["o"] == "bind" || options["o"] == "rbind";
-            match options["device"].as_str().filter(|_| is_bind).map(Path::new) {
-                Some(device) if device.is_relative() || device.starts_with(&project.directory) => {
+            let is_writable_bind = ["bind,rw", "rw,bind", "rbind,rw", "rw,rbind"]
+                .iter()
+                .any(|spelling| options["o"] == *spelling);
+            let is_local = |device: &Path| device.is_relative() || device.starts_with(&project.directory);
+            match options["device"].as_str().map(Path::new) {
+                Some(device) if is_bind && is_local(device) => {
                     MountSource::Local(project.directory.join(device).components().collect())
                 }
-                Some(device) => MountSource::Host(device.to_owned()),
-                None => MountSource::Named(source),
+                Some(device) if (is_bind || is_writable_bind) && !is_local(device) => {
+                    MountSource::Host(device.to_owned())
+                }
+                _ => MountSource::Named(source),
             }
         }
         "tmpfs" => MountSource::Memory,
@@ -234,7 +244,7 @@ impl StoragePlan<'_> {
                 });
             }
         }
-        // A task that moved would find an empty directory. A volume keeps it where it is, with all that read what it writes.
+        // A task that moved would find an empty directory. An anchor keeps it with its data, and with all that read what it writes.
         let written = self.mounts.iter().filter(|other| !other.is_read_only && !self.is_global[other.user]);
         let written = written.filter_map(|other| match &other.source {
             MountSource::Host(written) if !is_system_path(written) && path.starts_with(written) => {
@@ -243,11 +253,14 @@ impl StoragePlan<'_> {
             _ => None,
         });
         if let Some(outermost) = written.min().filter(|_| !draft.is_global()) {
-            let name = format!("host.{}", of_path(&outermost.to_string_lossy()));
+            let name = anchor_name(outermost);
+            if mount.is_backed_up == Some(false) && path == outermost {
+                push_unique(&mut draft.app.backup_exclude, name.clone());
+            }
             push_unique(
                 &mut draft.app.shared_volumes,
                 SharedMount {
-                    target: format!("{ANCHORS}/{name}"),
+                    target: format!("{ANCHORS_DIRECTORY}/{name}"),
                     name,
                     no_copy: true,
                     ..SharedMount::default()
@@ -266,17 +279,12 @@ impl StoragePlan<'_> {
 
 /// Returns the name of a volume that holds an app on the machine where its host directories are written.
 pub fn anchor_of(app: &super::AppDefinition) -> Option<&str> {
-    let mut anchors = app.shared_volumes.iter().filter(|mount| mount.target.starts_with(ANCHORS));
-    anchors.find(|mount| mount.name.starts_with("host.")).map(|mount| &*mount.name)
+    let mut anchors = app.shared_volumes.iter().filter(|mount| mount.target.starts_with(ANCHORS_DIRECTORY));
+    anchors.find(|mount| mount.name.starts_with(ANCHOR_PREFIX)).map(|mount| &*mount.name)
 }
 
 fn is_system_path(path: &Path) -> bool {
-    let is_socket = path.extension().is_some_and(|ending| ending == "sock");
-    // Desktops mount disks there.
-    let is_disk = path.starts_with("/run/media");
-    path.parent().is_none()
-        || is_socket
-        || !is_disk && SYSTEM_PATHS.iter().any(|system| path.starts_with(system))
+    path.parent().is_none() || holds_no_data(path)
 }
 
 fn add_docker_volume(

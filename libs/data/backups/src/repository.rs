@@ -18,6 +18,7 @@ use rustic_core::{
     RusticResult,
 };
 use spec::backups::{BackupSnapshot, BackupSubject, BackupTarget, Retention};
+use spec::task::host_paths::ANCHOR_PREFIX;
 use spec::task::volumes::VolumeKey;
 
 use crate::backend::{Backend, LARGE_READS_AT_ONCE, SMALL_READS_AT_ONCE, Storage, request_threads};
@@ -32,6 +33,8 @@ const SAMPLE_BYTES: u64 = 256 << 20;
 const LARGE_INDEX_BYTES: u32 = 1 << 20;
 /// Begins the tag that keeps the wrong date of a snapshot whose time was corrected.
 const MISDATED_TAG: &str = "gantry-misdated=";
+/// Marks the snapshots of anchors that have read their directories. Before 0.8 all were of the empty anchor itself.
+const HOST_PATH_TAG: &str = "gantry-host-path";
 
 /// A repository, for one piece of work.
 pub struct Repository {
@@ -189,7 +192,11 @@ impl Repository {
         capture: Capture,
         draft: Draft,
     ) -> io::Result<u64> {
-        self.save(subject, origin, at, source::captured(capture.into_files()?), Some(draft.0))
+        let mut file = new_snapshot(subject, origin, at);
+        if capture.has_graft() {
+            file.tags.add(HOST_PATH_TAG.to_owned());
+        }
+        self.save(file, subject, source::captured(capture.into_files()?), Some(draft.0))
     }
 
     /// Saves some files, and returns their size.
@@ -211,23 +218,16 @@ impl Repository {
             let earlier = intact.remove(&file.name);
             source::file_entry(file, earlier).map(Ok)
         });
-        self.save(subject, origin, at, Box::new(entries), parent)
+        self.save(new_snapshot(subject, origin, at), subject, Box::new(entries), parent)
     }
 
     fn save(
         &self,
+        file: SnapshotFile,
         subject: &BackupSubject,
-        origin: &str,
-        at: Timestamp,
         entries: Entries,
         parent: Option<String>,
     ) -> io::Result<u64> {
-        let time = at.to_jiff().unwrap_or_default().to_zoned(TimeZone::UTC);
-        let mut file = SnapshotFile { time, hostname: origin.to_owned(), ..SnapshotFile::default() };
-        file.tags.add(match subject {
-            BackupSubject::Volume(key) => format!("gantry-volume={key}"),
-            _ => format!("gantry-{}={}", subject.kind(), subject.name()),
-        });
         let saved = self.archive(file, subject.name(), entries, parent)?;
         Ok(saved.summary.map_or(0, |summary| summary.total_bytes_processed))
     }
@@ -317,6 +317,16 @@ impl Repository {
     }
 }
 
+fn new_snapshot(subject: &BackupSubject, origin: &str, at: Timestamp) -> SnapshotFile {
+    let time = at.to_jiff().unwrap_or_default().to_zoned(TimeZone::UTC);
+    let mut file = SnapshotFile { time, hostname: origin.to_owned(), ..SnapshotFile::default() };
+    file.tags.add(match subject {
+        BackupSubject::Volume(key) => format!("gantry-volume={key}"),
+        _ => format!("gantry-{}={}", subject.kind(), subject.name()),
+    });
+    file
+}
+
 fn describe(id: SnapshotId, file: &SnapshotFile) -> Option<BackupSnapshot> {
     let subject = file.tags.iter().find_map(|tag| match tag.split_once('=')? {
         ("gantry-volume", key) => {
@@ -327,15 +337,24 @@ fn describe(id: SnapshotId, file: &SnapshotFile) -> Option<BackupSnapshot> {
         ("gantry-cluster", _) => Some(BackupSubject::Cluster),
         _ => None,
     })?;
+    let bytes = file.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed);
+    if bytes == 0 && is_named_like_anchor(&subject) && file.tags.iter().all(|tag| tag != HOST_PATH_TAG) {
+        return None;
+    }
     Some(BackupSnapshot {
         id: id.to_hex().to_string(),
         subject,
         origin: file.hostname.clone(),
         at: timestamp(&file.time)?,
-        bytes: file.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed),
+        bytes,
         saved_at: file.summary.as_ref().and_then(|summary| timestamp(&summary.backup_start)),
         misdated: file.tags.iter().find_map(|tag| tag.strip_prefix(MISDATED_TAG)?.parse().ok()),
     })
+}
+
+fn is_named_like_anchor(subject: &BackupSubject) -> bool {
+    let BackupSubject::Volume(key) = subject else { return false };
+    key.shared_name().is_some_and(|name| name.starts_with(ANCHOR_PREFIX))
 }
 
 fn timestamp(time: &Zoned) -> Option<Timestamp> {

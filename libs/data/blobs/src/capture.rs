@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use baseline::{Baseline, send_changes};
-use fs_tree::handle::{is_gone, look_at, naming, reflink, sync_file_system};
+use fs_tree::handle::{is_gone, look_at, naming, reflink};
 pub use listing::{CapturedEntry, CapturedKind};
 use listing::{Listing, PathFilter};
 use staged::StagedFile;
@@ -31,6 +31,7 @@ use crate::block::{BLOCK_BYTES, BlockHash};
 use crate::frames::BlockReader;
 use crate::moves::FileMove;
 use crate::scan::{BlockPlace, Scan};
+use crate::source::Source;
 use crate::tree::{EntryExtras, Tree, TreeEntry, TreeEntryKind, check_count, check_manifest};
 use crate::write::{WriteOptions, write_tree};
 
@@ -94,17 +95,22 @@ struct LinkedFile {
 
 impl Capture {
     /// Lists `source`. `staging` is an empty directory on its file system. Files that the baseline has are not copied.
-    pub fn new(source: &Path, staging: &Path, baseline: Option<Arc<Baseline>>) -> io::Result<Self> {
+    pub fn new(
+        source: impl Into<Source>,
+        staging: &Path,
+        baseline: Option<Arc<Baseline>>,
+    ) -> io::Result<Self> {
         Self::of_part(source, staging, baseline, |_| true)
     }
 
     /// Like [`Self::new`], for a receiver that can move files. Also returns the moves, which [`Self::baseline`] has made already.
     pub fn with_moves(
-        source: &Path,
+        source: impl Into<Source>,
         staging: &Path,
         baseline: Arc<Baseline>,
     ) -> io::Result<(Self, Vec<FileMove>)> {
-        let capture = Self::new(source, staging, Some(baseline.clone()))?;
+        let source: Source = source.into();
+        let capture = Self::new(source.clone(), staging, Some(baseline.clone()))?;
         if capture.listing.stale.is_empty() {
             return Ok((capture, Vec::new()));
         }
@@ -124,15 +130,16 @@ impl Capture {
 
     /// Like [`Self::new`], without the paths that `is_wanted` rejects and all below them.
     pub fn of_part(
-        source: &Path,
+        source: impl Into<Source>,
         staging: &Path,
         baseline: Option<Arc<Baseline>>,
         is_wanted: impl Fn(&Path) -> bool + Send + Sync + 'static,
     ) -> io::Result<Self> {
+        let source: Source = source.into();
         let (mut count, mut linked, known) = (0, HashMap::new(), baseline.clone());
-        let capture = Self::begin(source, staging, baseline, PathFilter(Box::new(is_wanted)), |entry| {
+        let capture = Self::begin(&source, staging, baseline, PathFilter(Box::new(is_wanted)), |entry| {
             count += 1;
-            check_count(count).map_err(naming(source, Path::new("")))?;
+            check_count(count).map_err(naming(&source.path, Path::new("")))?;
             // A tree has the content under the first name of a file.
             let mut is_further_name = false;
             if entry.links > 1 && entry.kind != CapturedKind::Directory {
@@ -151,19 +158,24 @@ impl Capture {
     }
 
     /// Like [`Self::new`], for any number of files, and for a reader who takes [`Self::resting_files`] before the passes.
-    pub fn in_place(source: &Path, staging: &Path) -> io::Result<Self> {
-        Self::begin(source, staging, None, PathFilter(Box::new(|_| true)), |_| Ok(true))
+    pub fn in_place(source: impl Into<Source>, staging: &Path) -> io::Result<Self> {
+        Self::begin(&source.into(), staging, None, PathFilter(Box::new(|_| true)), |_| Ok(true))
     }
 
     fn begin(
-        source: &Path,
+        source: &Source,
         staging: &Path,
         baseline: Option<Arc<Baseline>>,
         filter: PathFilter,
         is_kept: impl FnMut(&CapturedEntry) -> io::Result<bool>,
     ) -> io::Result<Self> {
+        let is_on_other_disk = match source.graft() {
+            Some(graft) => graft.metadata()?.dev() != staging.metadata()?.dev(),
+            None => false,
+        };
+        let can_clone = reflink(&tempfile::tempfile_in(staging)?, &tempfile::tempfile_in(staging)?).is_ok();
         Ok(Self {
-            has_reflinks: reflink(&tempfile::tempfile_in(staging)?, &tempfile::tempfile_in(staging)?).is_ok(),
+            has_reflinks: can_clone && !is_on_other_disk,
             listing: Listing::new(source, staging.join("listing"), filter, is_kept)?,
             staging: staging.to_owned(),
             baseline,
@@ -174,6 +186,11 @@ impl Capture {
             repeated_time: Duration::ZERO,
             new_files_time: Duration::ZERO,
         })
+    }
+
+    /// Whether its [`Source`] has a directory in place of an entry.
+    pub fn has_graft(&self) -> bool {
+        self.listing.root.has_graft()
     }
 
     /// Whether files are cloned, which takes neither space nor time in proportion to their size.
@@ -194,8 +211,7 @@ impl Capture {
         let is_known =
             |path: &PathBuf| self.baseline.as_ref().is_some_and(|baseline| baseline.file(path).is_some());
         let copied = self.listing.stale.iter().filter(|path| !self.has_reflinks && !is_known(path));
-        let found = copied
-            .filter_map(|path| fs_tree::handle::look_below(&self.listing.root, path).ok()?.metadata().ok());
+        let found = copied.filter_map(|path| self.listing.root.look_below(path).ok()?.metadata().ok());
         let is_new = |found: &fs::Metadata| {
             self.linked.get(&(found.dev(), found.ino())).is_none_or(|file| !is_known(&file.names[0]))
         };
@@ -242,7 +258,7 @@ impl Capture {
 
         let flushes_each = outdated.len() <= SINGLE_FLUSHES_MAX;
         if !flushes_each {
-            sync_file_system(&self.listing.root)?;
+            self.listing.root.sync()?;
         }
         for entry in outdated {
             let is_new = !self.staged.contains_key(&entry.file_id());
@@ -377,8 +393,8 @@ impl Capture {
     /// Returns the directories, and the files that rest, where they are. One that changes from now on is staged by the next pass.
     pub fn resting_files(&self) -> io::Result<CapturedFiles> {
         // A write to a mapped page changes the mark only if the page was clean.
-        sync_file_system(&self.listing.root)?;
-        let root = self.listing.root.try_clone()?;
+        self.listing.root.sync()?;
+        let root = self.listing.root.clone();
         let open = move |entry: CapturedEntry| match (entry.size > 0).then(|| entry.open(&root)).transpose() {
             Err(error) if is_gone(&error) => None,
             file => Some(file.map_err(naming(Path::new(""), &entry.path)).map(|file| (entry, file))),

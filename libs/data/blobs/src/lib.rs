@@ -18,6 +18,7 @@ pub mod moves;
 mod pages;
 mod project;
 mod scan;
+mod source;
 mod store;
 mod tar_reader;
 #[cfg(test)]
@@ -34,7 +35,8 @@ pub use frames::{BLOCK_REF_BYTES, BlockReader, decode_refs, encode_refs, send_bl
 pub use fs_tree::{pack_selection, pack_tar};
 pub use pages::{receive_changes, receive_changes_after_moves};
 pub use project::IgnoredFiles;
-pub use scan::{Scan, ScanMode, scan, scan_copy};
+pub use scan::{Scan, ScanMode, scan, scan_copy, scan_source};
+pub use source::Source;
 pub use store::{BlockStore, GroupBlocks, LocalTree};
 pub use tree::{FileStamp, Tree, TreeEntry, TreeEntryKind};
 pub use unpack::unpack_tar;

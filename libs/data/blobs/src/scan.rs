@@ -8,9 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use fs_tree::Walk;
-use fs_tree::handle::{
-    drop_cached, is_gone, link_target, look_at, look_below, naming, open_regular, sync_file_system,
-};
+use fs_tree::handle::{drop_cached, is_gone, link_target, naming, open_regular};
 use fs_tree::metadata::{SpecialFile, read_xattrs};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
@@ -18,6 +16,7 @@ use rustix::io::Errno;
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::project::{IgnoredFiles, ProjectFilter};
+use crate::source::{Source, SourceRoot};
 use crate::tree::{
     EntryExtras, FileStamp, Tree, TreeEntry, TreeEntryKind, check_count, check_depth, check_manifest,
 };
@@ -49,7 +48,7 @@ pub struct Scan {
     /// What [`ScanMode::WithoutIgnored`] has left out.
     pub ignored: IgnoredFiles,
     /// The scanned directory or file, or the spool of an archive.
-    root: File,
+    root: SourceRoot,
     places: HashMap<BlockHash, BlockPlace>,
     /// For each entry, what shows that it is unchanged.
     pub(crate) marks: Vec<Option<ChangeMark>>,
@@ -77,7 +76,8 @@ impl Scan {
     /// Returns a scan whose blocks are at these places: in the files below `spool`, or in that one file.
     pub(crate) fn spooled(tree: Tree, spool: File, places: HashMap<BlockHash, BlockPlace>) -> Self {
         let ignored = IgnoredFiles::default();
-        Self { tree, skipped: Vec::new(), ignored, root: spool, places, marks: Vec::new(), has_clones: false }
+        let root = spool.into();
+        Self { tree, skipped: Vec::new(), ignored, root, places, marks: Vec::new(), has_clones: false }
     }
 
     /// Whether a file had this block when it was scanned.
@@ -87,7 +87,7 @@ impl Scan {
 
     /// Opens the regular file at a position among the entries.
     pub(crate) fn open(&self, entry: usize) -> io::Result<File> {
-        let handle = look_below(&self.root, &self.tree.entries()[entry].path)?;
+        let handle = self.root.look_below(&self.tree.entries()[entry].path)?;
         if !handle.metadata()?.is_file() {
             return Err(ErrorKind::NotFound.into());
         }
@@ -120,22 +120,27 @@ impl BlockSource for &Scan {
 
 /// Reads a directory or a file. Follows no link below `path`, and leaves out files that vanish meanwhile.
 pub fn scan(path: &Path, mode: ScanMode) -> io::Result<Scan> {
-    scan_with(path, mode, false)
+    scan_with(Source::from(path), mode, false)
+}
+
+/// Like [`scan`], for a directory that may have another one in place of an entry.
+pub fn scan_source(source: Source, mode: ScanMode) -> io::Result<Scan> {
+    scan_with(source, mode, false)
 }
 
 /// An exact scan of a copy that nothing writes to. A block that the disk cannot read differs from every other, so it is written again.
 pub fn scan_copy(path: &Path) -> io::Result<Scan> {
-    scan_with(path, ScanMode::Exact { previous: None }, true)
+    scan_with(Source::from(path), ScanMode::Exact { previous: None }, true)
 }
 
-fn scan_with(path: &Path, mode: ScanMode, allows_damage: bool) -> io::Result<Scan> {
-    let top = Path::new("");
+fn scan_with(source: Source, mode: ScanMode, allows_damage: bool) -> io::Result<Scan> {
+    let (path, top) = (source.path.as_path(), Path::new(""));
     let absolute = path.canonicalize().map_err(naming(path, top))?;
-    let root = look_at(&absolute).map_err(naming(path, top))?;
+    let root = source.open()?;
     let settled_before = settled_before();
-    if matches!(mode, ScanMode::Exact { .. }) && root.metadata()?.is_dir() {
+    if matches!(mode, ScanMode::Exact { .. }) && root.handle.metadata()?.is_dir() {
         // A write to a mapped page changes the file's time only if the page was clean.
-        sync_file_system(&root).map_err(naming(path, top))?;
+        root.sync().map_err(naming(path, top))?;
     }
     let mut scanner = DirectoryScanner {
         root: &absolute,
@@ -152,9 +157,9 @@ fn scan_with(path: &Path, mode: ScanMode, allows_damage: bool) -> io::Result<Sca
         buffer: Vec::with_capacity(BLOCK_BYTES_MAX),
     };
     let mut walk = Walk::default();
-    scanner.add(&mut walk, &root, root.metadata()?, top)?;
+    scanner.add(&mut walk, &root.handle, root.handle.metadata()?, top)?;
     while let Some(entry) = walk.next_entry()? {
-        if let Some((handle, found)) = entry.look().map_err(naming(&absolute, &entry.path))? {
+        if let Some((handle, found)) = root.look(&entry).map_err(naming(&absolute, &entry.path))? {
             scanner.add(&mut walk, &handle, found, &entry.path)?;
         }
     }

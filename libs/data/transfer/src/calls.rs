@@ -42,6 +42,8 @@ pub enum AgentCall {
     Mirror(crate::MirrorCall),
     /// Answers with a tar archive of a snapshot, for which tasks may be frozen for these milliseconds. Since protocol 10.
     PackSnapshot(spec::task::volumes::VolumeKey, u64),
+    /// Links an anchor to its directory, or puts a copy there. Since protocol 13.
+    HostPath(crate::HostPathCall),
     /// Releases, packs or renames a copy of volumes that is set aside.
     Copy(crate::CopyCall),
     /// Works with the repository of backups.

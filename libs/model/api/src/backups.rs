@@ -33,8 +33,23 @@ described_objects! {
         /// `null` while backups are off.
         pub settings: Option<BackupSettingsInfo>,
         pub subjects: Vec<BackupSubjectInfo>,
+        /// The places outside of volumes that tasks write to, and that no backup has.
+        pub unsaved: Vec<UnsavedPlaceInfo>,
         /// The bytes that the step in progress has read.
         pub read_bytes: u64,
+    }
+
+    /// A place that has no backup.
+    pub struct UnsavedPlaceInfo {
+        /// The id of the app or the job.
+        pub name: String,
+        /// `hostPath` or `dockerVolume`.
+        pub kind: Keyword,
+        /// The path, or the name in Docker.
+        pub place: String,
+        /// False for a socket, a device or the like, which the summary does not count.
+        pub keeps_data: bool,
+        pub reason: String,
     }
 
     /// Where and when backups are made, and how many are kept.
@@ -59,6 +74,8 @@ described_objects! {
         pub name: String,
         /// Of a volume: its `taskId`.
         pub task_id: Option<String>,
+        /// Of a volume that stands for a directory of its machine: that path.
+        pub host_path: Option<String>,
         /// `ok`, `pending`, `failed`, `none`, `excluded` or `restoring`.
         pub state: Keyword,
         pub succeeded_at: Option<Timestamp>,
@@ -95,7 +112,7 @@ described_objects! {
         pub enabled: bool,
         /// The oldest of the last successes of all that is backed up.
         pub succeeded_at: Option<Timestamp>,
-        /// Number of volumes without a backup.
+        /// Number of volumes and other places with data that have no backup.
         pub unprotected: usize,
         /// The first few of them.
         pub unprotected_names: Vec<String>,

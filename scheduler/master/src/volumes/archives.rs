@@ -10,7 +10,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use transfer::{AgentCall, TransferBody, TransferResult, VolumeAction};
 
-use super::served::{HELD_STALL_MAX, STALL_MAX, ServedTransfer, refused, target_of};
+use super::host_paths::link_for_archive;
+use super::served::{CopyOrigin, HELD_STALL_MAX, STALL_MAX, ServedTransfer, refused, target_of};
 
 /// A client that neither reads nor sends for this long counts as gone. Its machine may be, which closes no connection.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -23,8 +24,9 @@ pub async fn backup(transfer: ServedTransfer, stops_task: bool) -> TransferResul
 
 /// Returns the archive of a snapshot, for which the tasks are frozen for at most these milliseconds.
 pub async fn backup_snapshot(transfer: ServedTransfer, pause_millis_max: u64) -> TransferResult {
-    let cluster = &transfer.cluster;
+    let (cluster, served) = (&transfer.cluster, &transfer);
     let packed = transfer.patiently(|claim| async move {
+        link_for_archive(served).await?;
         let call = AgentCall::PackSnapshot(claim.directory(claim.copies.number), pause_millis_max);
         cluster.call_naming(&claim.agent, &call, TransferBody::default()).await
     });
@@ -48,6 +50,7 @@ async fn relay(transfer: ServedTransfer, archive: TransferResult) -> TransferRes
 }
 
 async fn open_archive(transfer: &ServedTransfer, stops_task: bool) -> TransferResult {
+    transfer.unless_stalled(STALL_MAX, transfer.patiently(|_| link_for_archive(transfer))).await?;
     if stops_task {
         transfer.hold().await?;
     }
@@ -93,8 +96,7 @@ async fn unpack_and_switch(transfer: &ServedTransfer, archive: TransferBody) -> 
     let archive = transfer.counting(unless_silent(archive));
     let unpacking = transfer.call(&claim, target_of(&claim)?, VolumeAction::Unpack { names }, archive);
     transfer.unless_stalled(STALL_MAX, unpacking).await?;
-    transfer.hold().await?;
-    transfer.step(VolumeStep::Switch).await
+    transfer.switch(CopyOrigin::Unknown).await
 }
 
 fn unless_silent(body: TransferBody) -> TransferBody {

@@ -9,6 +9,7 @@
 mod archives;
 pub mod backups;
 mod executor;
+mod host_paths;
 mod moves;
 mod pass;
 pub mod reconciler;
@@ -19,6 +20,7 @@ mod usage;
 
 pub use archives::{backup, backup_snapshot, restore};
 pub use executor::run;
+pub use host_paths::link_host_paths;
 pub use reconciler::{copy_plan, mirror_plan};
 pub use served::ServedTransfer;
 pub use usage::measure;

@@ -10,9 +10,10 @@ use state::{VolumeClaim, VolumeStep, VolumeTransferKind};
 use tokio::time::sleep;
 use transfer::TransferResult;
 
+use super::host_paths::link_host_paths;
 use super::pass::copy_volumes;
 use super::reconciler::{MoveProgress, MoveStep};
-use super::served::{HELD_STALL_MAX, STALL_MAX, ServedTransfer, target_of};
+use super::served::{CopyOrigin, HELD_STALL_MAX, STALL_MAX, ServedTransfer, target_of};
 use super::snapshots;
 use crate::context::MasterContext;
 use crate::leader::control_driver::pre_pull;
@@ -45,7 +46,7 @@ async fn take_steps(transfer: &ServedTransfer) -> TransferResult<()> {
         match step {
             MoveStep::Wait => sleep(WAIT_PAUSE).await,
             MoveStep::Hold => transfer.step(VolumeStep::Hold).await?,
-            MoveStep::Switch => return transfer.step(VolumeStep::Switch).await,
+            MoveStep::Switch => return transfer.switch(CopyOrigin::Directory).await,
             _ => transfer.unless_stalled(limit, transfer.patiently(on_agents)).await?,
         }
         progress.done(step, began_at.elapsed());
@@ -77,10 +78,11 @@ pub(super) async fn pull_images(
 
 /// Makes the target equal to the source: exactly if the volumes are held, and otherwise as far as the task allows.
 async fn pass(transfer: &ServedTransfer, claim: Arc<VolumeClaim>) -> TransferResult<()> {
+    let claims = transfer.cluster.state().in_same_transfer(&claim);
+    link_host_paths(&transfer.cluster, &claims).await?;
     if claim.switches_to_mirror() {
         return snapshots::pass(transfer, &claim).await;
     }
-    let claims = transfer.cluster.state().in_same_transfer(&claim);
     for claim in claims {
         let target = target_of(&claim)?;
         let stopped = claim.is_held().then(|| claim.task.instance.clone());

@@ -37,6 +37,15 @@ pub struct ServedTransfer {
     sent_bytes: Arc<AtomicU64>,
 }
 
+/// What the new copy of an anchor was made of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CopyOrigin {
+    /// Its directory, even if it is empty.
+    Directory,
+    /// Perhaps the empty anchor itself.
+    Unknown,
+}
+
 /// The copy that a restore fills for one volume.
 pub(crate) struct RestoreTarget {
     pub(crate) volume: VolumeKey,
@@ -169,6 +178,15 @@ impl ServedTransfer {
         &self,
         fill: impl Fn(RestoreTarget) -> F,
     ) -> TransferResult<()> {
+        self.restore_from(CopyOrigin::Unknown, fill).await
+    }
+
+    /// Like [`Self::restore_with`], for copies of a known origin.
+    pub(super) async fn restore_from<F: Future<Output = TransferResult<()>>>(
+        &self,
+        origin: CopyOrigin,
+        fill: impl Fn(RestoreTarget) -> F,
+    ) -> TransferResult<()> {
         let restored = async {
             let parts = self.cluster.state().in_same_transfer(&*self.claim()?);
             for claim in parts {
@@ -184,10 +202,19 @@ impl ServedTransfer {
                     self.claim_with_transfer()?;
                 }
             }
-            self.hold().await?;
-            self.step(VolumeStep::Switch).await
+            self.switch(origin).await
         };
         self.conclude(restored.await).await
+    }
+
+    /// Stops the tasks, unless they are stopped, and switches to the new copies, which are complete.
+    pub(super) async fn switch(&self, origin: CopyOrigin) -> TransferResult<()> {
+        self.patiently(|_| self.prepare_host_paths(origin)).await?;
+        if !self.claim()?.is_held() {
+            self.hold().await?;
+        }
+        self.patiently(|_| self.put_host_paths_in_place()).await?;
+        self.step(VolumeStep::Switch).await
     }
 
     /// Stops the task, and waits until it has ended.

@@ -17,6 +17,7 @@ use transfer::{
     TransferBody, TransferError, TransferResult,
 };
 
+use super::host_paths::link_host_paths;
 use super::mirror_plan::MirrorJob;
 use super::pass::{compresses, copy_volumes};
 use super::served::{STALL_MAX, ServedTransfer, refused, target_of};
@@ -48,6 +49,7 @@ pub(super) async fn take(cluster: &MasterContext, job: &MirrorJob) -> TransferRe
 
 async fn attempt(cluster: &MasterContext, job: &MirrorJob) -> TransferResult<MirrorSnapshot> {
     let claims = job.claims(&cluster.state()).ok_or_else(|| refused("the volume has moved"))?;
+    link_host_paths(cluster, &claims).await?;
     let copy = job.target.clone();
     let pipe =
         Pipe { cluster, from: &claims[0].agent, to: &copy.agent, sent: Arc::default(), stall_max: STALL_MAX };

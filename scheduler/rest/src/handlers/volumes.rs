@@ -21,6 +21,8 @@ use crate::responses::response;
 
 /// How long a list waits for agents to measure.
 const MEASURE_PATIENCE: Duration = Duration::from_secs(3);
+/// How long a move waits for an agent to look at host paths.
+const LINK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// `GET /v1/volumes`.
 pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
@@ -197,8 +199,17 @@ pub(crate) async fn move_to(api: &ApiContext, request: &ApiRequest, id: &str) ->
 }
 
 pub(super) async fn begin_move(api: &ApiContext, claim: &VolumeClaim, to: Option<AgentId>) -> ApiResult<()> {
+    link_connected(api, claim).await;
     let to = to.or_else(|| chosen_target(api, claim)).ok_or_else(|| ApiError::conflict(NO_TARGET))?;
     begin(api, claim, VolumeTransferKind::Move, Some(to)).await.map(drop)
+}
+
+/// Finds out whether host paths can go along, which decides where the apps may run. The move itself reports a failure.
+async fn link_connected(api: &ApiContext, claim: &VolumeClaim) {
+    let cluster = api.cluster.unrestricted();
+    let connected = Vec::from_iter(cluster.state().connected_volumes(claim).into_iter().cloned());
+    let linking = volumes::link_host_paths(cluster, &connected);
+    let _tried_again_by_the_move = tokio::time::timeout(LINK_PATIENCE, linking).await;
 }
 
 const NO_TARGET: &str = "No other agent can take the task with its volumes. `clusterctl volumes move APP --to HOST` says why one cannot";
@@ -233,6 +244,7 @@ pub(crate) async fn move_all_from(api: &ApiContext, agent: &AgentId) -> ApiResul
         {
             continue;
         }
+        link_connected(api, &claim).await;
         let why = match chosen_target(api, &claim) {
             None => NO_TARGET.to_owned(),
             to => {

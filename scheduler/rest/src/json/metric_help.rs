@@ -80,7 +80,7 @@ const HELP: &[(&str, &str)] = &[
     ("gantry_backup_task_wins_total", "Backup tasks that have succeeded first."),
     ("gantry_backup_tasks_total", "Second tasks that slow indexes of arrays have got."),
     ("gantry_backups_failed", "Scheduled backups, checks and prunes whose last attempt has failed."),
-    ("gantry_backups_missing", "Volumes without a backup."),
+    ("gantry_backups_missing", "Volumes and other places with data that have no backup."),
     (
         "gantry_certificate_days_left",
         "Days until the certificate of this master ends and, on the leader, the first one of an agent. They are \

@@ -82,8 +82,12 @@ impl State {
             .filter(move |claim| !claim.is_released && (claim.has_data || has_started(claim)))
     }
 
-    /// Whether an app has the volume in its `backupExclude`, or had it there when it last mounted it.
+    /// Whether an app has the volume in its `backupExclude`, or had it there when it last mounted it. An anchor that cannot carry
+    /// its directory is left out too.
     pub fn is_excluded_from_backups(&self, claim: &VolumeClaim) -> bool {
+        if claim.host_path_obstacle().is_some() {
+            return true;
+        }
         let Some(id) = claim.shared_id() else {
             return self.app_of(&claim.task).is_some_and(|entry| !entry.app.backup_exclude.is_empty());
         };

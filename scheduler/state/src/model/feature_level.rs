@@ -249,6 +249,9 @@ impl Command {
             | Command::Machine(_)
             | Command::StartScheduled { .. }
             | Command::Access(AccessCommand::SetProtection { .. }) => FeatureLevel::LEVEL_18,
+            Command::Volume(VolumeCommand { step: VolumeStep::NoteHostPath(_), .. }) => {
+                FeatureLevel::LEVEL_20
+            }
             Command::Volume(VolumeCommand {
                 step: VolumeStep::Mirror(super::MirrorStep::SetDefault(..)),
                 ..

@@ -174,6 +174,9 @@ impl State {
     /// volumes are.
     pub(super) fn requirements_of_any_protocol(&self, app: &App) -> Requirements {
         let mut requirements = Requirements::of(app);
+        if !app.shared_volumes.is_empty() {
+            self.untie_from_machine(app, &mut requirements);
+        }
         if !self.feature_level().since_0_3() {
             // Masters of 0.2 see a port for TCP and UDP twice, and only count GPUs.
             requirements.ports.forbid_shared_ports();

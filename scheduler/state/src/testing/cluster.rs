@@ -257,3 +257,13 @@ pub fn with_cache(is_excluded: bool) -> App {
         "sharedVolumes": [{"name": "cache", "target": "/cache"}], "backupExclude": Vec::from_iter(is_excluded.then_some("cache"))});
     spec::app::create(&document, &spec::validation::features::Features::default()).expect("it is valid")
 }
+
+/// Returns `/site/db` as Compose deploys it on `machine` with `/srv/db:/data`.
+pub fn with_host_path(machine: &str) -> App {
+    let volumes = json!([{"hostPath": "/srv/db", "containerPath": "/data", "mode": "RW"}]);
+    let document = json!({"id": "/site/db", "cpus": 0.1, "mem": 32, "portDefinitions": [{"port": 0}],
+        "container": {"docker": {"image": "db"}, "volumes": volumes},
+        "sharedVolumes": [{"name": "host.srv--db", "target": "/.gantry/host.srv--db"}],
+        "labels": {"gantry.hostPaths.machines": machine}, "constraints": [["hostname", "LIKE", machine]]});
+    spec::app::create(&document, &spec::validation::features::Features::default()).expect("it is valid")
+}

@@ -1,8 +1,9 @@
 //! Tests of the steps of scheduled backups.
 
 use spec::backups::BackupSubject::{self, Check, Cluster, Prune};
+use spec::task::host_paths::HostPathObstacle;
 
-use crate::testing::cluster::{TestState, with_cache};
+use crate::testing::cluster::{TestState, with_cache, with_host_path};
 use crate::{BackupCommand, BackupResult, BackupSettings, Command};
 
 fn finish(test: &mut TestState, subject: BackupSubject, succeeds: bool) {
@@ -76,5 +77,47 @@ fn a_failed_backup_is_repeated_three_times_after_pauses() {
         finish(&mut test, Cluster, false);
         assert_eq!(due_in(&test, 1), []);
         assert_eq!(due_in(&test, 86_400) == [Cluster], attempt < 3);
+    }
+}
+
+/// Creates the anchor of `/site/db` on the first agent, and links it to its directory.
+pub(super) fn use_host_path(test: &mut TestState) {
+    let (volume, on) = (spec::task::volumes::VolumeKey::first_of_shared(ANCHOR), test.agent(0));
+    test.deploy(vec![with_host_path(&test.state.host_of(&on))]);
+    test.run(Command::Volume(crate::VolumeCommand { volume, id: 0, step: crate::VolumeStep::Create { on } }));
+    note_obstacle(test, None);
+}
+
+const ANCHOR: &str = "/site/host.srv--db";
+
+fn note_obstacle(test: &mut TestState, obstacle: Option<HostPathObstacle>) {
+    let volume = test.state.shared_claim(ANCHOR).unwrap().key();
+    let step = crate::VolumeStep::NoteHostPath(crate::HostPathNote { path: "/srv/db".into(), obstacle });
+    test.run(Command::Volume(crate::VolumeCommand { volume, id: 0, step }));
+}
+
+#[test]
+fn a_service_is_tied_to_its_machine_only_while_its_anchor_cannot_carry_its_host_path() {
+    let mut test = TestState::new(0);
+    for hostname in ["one", "other"] {
+        let info = crate::testing::cluster::info_with_disk();
+        let info = spec::wire::AgentInfo { hostname: hostname.into(), version: "0.8.0".into(), ..info };
+        test.run(Command::RegisterAgent { id: None, info });
+    }
+    use_host_path(&mut test);
+    let app = test.state.app_by_path("/site/db").unwrap().app.clone();
+    for obstacle in [None, Some(HostPathObstacle::NetworkShare)] {
+        note_obstacle(&mut test, obstacle);
+        let anchor = test.state.shared_claim(ANCHOR).unwrap();
+        let is_tied = test
+            .state
+            .requirements_of(&app)
+            .of_agent
+            .iter()
+            .any(|required| matches!(required.kind, crate::feasibility::RequirementKind::Attribute(_)));
+        assert_eq!([is_tied, test.state.is_excluded_from_backups(anchor)], [obstacle.is_some(); 2]);
+        let places = test.state.data_places(&app);
+        let gaps = Vec::from_iter(places.iter().map(|place| (&*place.name, place.gap)));
+        assert_eq!(gaps, [("/srv/db", obstacle.map(crate::ProtectionGap::Obstacle))]);
     }
 }

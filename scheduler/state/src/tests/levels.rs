@@ -84,6 +84,9 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         super::run_history::run_once(&mut test, "recorded");
         super::spare_capacity::use_spare_capacity(&mut test);
     }
+    if level >= FeatureLevel::LEVEL_20 {
+        super::backups::use_host_path(&mut test);
+    }
     test
 }
 

@@ -1,15 +1,23 @@
 //! The JSON of `/v1/backups`, and the summary of backups in the cluster's status.
 
-use api::{BackupInfo, BackupSettingsInfo, BackupStatus, BackupSubjectInfo, BackupSummary};
+use api::{BackupInfo, BackupSettingsInfo, BackupStatus, BackupSubjectInfo, BackupSummary, UnsavedPlaceInfo};
+use base::ids::RunId;
+use spec::app::App;
 use spec::backups::{BackupSnapshot, BackupSubject};
-use state::{State, VolumeClaim};
+use state::{ProtectionGap, State, VolumeClaim};
 
 /// Number of volumes without a backup that the summary names.
 const NAMES_MAX: usize = 5;
 
 /// Describes the settings and all subjects, also the volumes that have opted out.
 pub fn backup_status(state: &State) -> BackupStatus {
-    let volumes = state.volumes_with_data().map(|claim| BackupSubject::Volume(claim.key()));
+    // The path of such an anchor is among the places without a backup.
+    let is_listed_as_place =
+        |claim: &VolumeClaim| claim.host_path_obstacle().is_some() && !state.apps_sharing(claim).is_empty();
+    let volumes = state
+        .volumes_with_data()
+        .filter(|claim| !is_listed_as_place(claim))
+        .map(|claim| BackupSubject::Volume(claim.key()));
     let others = state
         .backups
         .iter()
@@ -30,7 +38,44 @@ pub fn backup_status(state: &State) -> BackupStatus {
         }
     });
     let subjects = volumes.chain(others).map(|subject| subject_info(state, &subject)).collect();
-    BackupStatus { settings, subjects, read_bytes: 0 }
+    BackupStatus { settings, subjects, unsaved: unsaved_places(state), read_bytes: 0 }
+}
+
+/// Lists the places of all apps and jobs that no volume has.
+fn unsaved_places(state: &State) -> Vec<UnsavedPlaceInfo> {
+    let mut unsaved = Vec::new();
+    let mut add = |name: &str, definition: &App| {
+        for place in state.data_places(definition) {
+            // An anchor that waits for its first backup is a subject.
+            let Some(gap) = place.gap.filter(|gap| *gap != ProtectionGap::NotLinked) else { continue };
+            unsaved.push(UnsavedPlaceInfo {
+                name: name.to_owned(),
+                kind: place.kind.keyword().into(),
+                place: place.name,
+                keeps_data: gap != ProtectionGap::NoData,
+                reason: gap.to_string(),
+            });
+        }
+    };
+
+    for entry in state.apps.values().filter(|entry| !entry.is_removed) {
+        add(entry.app.id.as_str(), &entry.app);
+    }
+    for job in state.jobs.values().map(|entry| &entry.job) {
+        // There may be thousands, and most have nothing to mount.
+        if job.run.volumes.is_empty() && job.run.docker.is_none() && job.roles.is_empty() {
+            continue;
+        }
+        let run = RunId::lowest(job.id.clone());
+        if job.roles.is_empty() {
+            add(job.id.as_str(), &job.definition(&run));
+        }
+        for role in 0..job.roles.len() {
+            add(job.id.as_str(), &job.role_definition(&run, role));
+        }
+    }
+    unsaved.dedup_by(|one, other| one.name == other.name && one.place == other.place);
+    unsaved
 }
 
 fn claim_of<'a>(state: &'a State, subject: &BackupSubject) -> Option<&'a VolumeClaim> {
@@ -41,8 +86,11 @@ fn claim_of<'a>(state: &'a State, subject: &BackupSubject) -> Option<&'a VolumeC
 /// Describes how a subject has fared.
 pub fn subject_info(state: &State, subject: &BackupSubject) -> BackupSubjectInfo {
     let backups = state.backups.clone().unwrap_or_default();
-    let record = backups.record(subject);
+    let mut record = backups.record(subject);
     let claim = claim_of(state, subject);
+    if claim.is_some_and(|claim| state.has_only_empty_backup(claim)) {
+        record.succeeded_at = None;
+    }
     let is_restoring = claim.is_some_and(|claim| state.awaits_backup(claim))
         || *subject == BackupSubject::Cluster && backups.recovery.uploads.is_some();
     let (word, failure) = match record.failure {
@@ -59,6 +107,7 @@ pub fn subject_info(state: &State, subject: &BackupSubject) -> BackupSubjectInfo
         kind: subject.kind().into(),
         name: subject.name().to_owned(),
         task_id: claim.map(|claim| claim.task.to_string()),
+        host_path: claim.and_then(|claim| state.host_path_of(claim)),
         state: word.into(),
         succeeded_at: record.succeeded_at.filter(|_| word != "excluded"),
         bytes: record.bytes,
@@ -80,17 +129,20 @@ pub fn backup_info(state: &State, snapshot: &BackupSnapshot) -> BackupInfo {
     }
 }
 
-/// Sums up the backups; `None` if they are off and there are no volumes.
+/// Sums up the backups; `None` if they are off and no task keeps data.
 pub fn backup_summary(status: &BackupStatus) -> Option<BackupSummary> {
     let saved = status.subjects.iter().filter(|subject| !matches!(&*subject.kind, "check" | "prune"));
     let unprotected =
         saved.clone().filter(|subject| subject.task_id.is_some() && subject.succeeded_at.is_none());
-    let mut names: Vec<&String> = unprotected.clone().map(|subject| &subject.name).collect();
+    let mut names = Vec::from_iter(unprotected.map(|subject| subject.name.clone()));
+    let places = status.unsaved.iter().filter(|place| place.keeps_data);
+    names.extend(places.map(|place| format!("{} of {}", place.place, place.name)));
+    let count = names.len();
     names.dedup();
-    (!status.subjects.is_empty()).then(|| BackupSummary {
+    (!status.subjects.is_empty() || count > 0).then(|| BackupSummary {
         enabled: status.settings.is_some(),
         succeeded_at: saved.filter_map(|subject| subject.succeeded_at).min(),
-        unprotected: unprotected.count(),
-        unprotected_names: names.into_iter().take(NAMES_MAX).cloned().collect(),
+        unprotected: count,
+        unprotected_names: names.into_iter().take(NAMES_MAX).collect(),
     })
 }

@@ -91,6 +91,9 @@ pub fn volume_info(state: &State, claim: &VolumeClaim, measured: VolumeMeasureme
 }
 
 fn mirror_info(state: &State, claim: &VolumeClaim, now: Timestamp) -> Option<MirrorInfo> {
+    if state.is_bare_anchor(claim) {
+        return None;
+    }
     let set = state.volume(claim);
     let mirror = &claim.copies.mirror;
     let every_seconds = set.setting().map(|setting| setting.policy.every_seconds);

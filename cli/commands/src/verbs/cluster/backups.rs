@@ -161,7 +161,12 @@ fn status_lines(status: BackupStatus, now: Timestamp) -> Vec<String> {
             size,
             paint(style, &subject.state),
         ]);
+        rows.add_note(&subject.host_path.map(|path| format!("the host path {path}")).unwrap_or_default());
         rows.add_note(&subject.failure.unwrap_or_default());
+    }
+    for place in status.unsaved {
+        rows.add_row([place.name, place.kind.into(), "-".to_owned(), "-".to_owned(), paint(YELLOW, "none")]);
+        rows.add_note(&format!("{} has no backup, since {}", place.place, place.reason));
     }
     [lines, vec![String::new()], rows.lines(&[3], "")].concat()
 }

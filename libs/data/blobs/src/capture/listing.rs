@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use fs_tree::Walk;
-use fs_tree::handle::{is_gone, link_target, look_at, look_below, naming, open_regular};
+use fs_tree::handle::{is_gone, link_target, naming, open_regular};
 use fs_tree::metadata::{SpecialFile, Xattrs, read_xattrs};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,7 @@ use twox_hash::XxHash3_64;
 use super::{Watch, check_deadline};
 use crate::edits::{decode, encode};
 use crate::scan::{ChangeMark, settled_before};
+use crate::source::{Source, SourceRoot};
 use crate::tree::{FileStamp, check_depth, path_bytes};
 
 /// tmpfs never writes a page back, so writes through a mapping leave no trace in a file's times.
@@ -83,8 +84,8 @@ impl CapturedEntry {
     }
 
     /// Opens its file below `root`. Fails with [`ErrorKind::NotFound`] if another one has taken its place.
-    pub(super) fn open(&self, root: &File) -> io::Result<File> {
-        let handle = look_below(root, &self.path)?;
+    pub(super) fn open(&self, root: &SourceRoot) -> io::Result<File> {
+        let handle = root.look_below(&self.path)?;
         let found = handle.metadata()?;
         match found.is_file() && (found.dev(), found.ino()) == self.file_id() {
             true => open_regular(&handle, OFlags::RDONLY),
@@ -105,7 +106,7 @@ impl std::fmt::Debug for PathFilter {
 /// The entries of a directory, as of the last [`Listing::refresh`].
 #[derive(Debug)]
 pub(super) struct Listing {
-    pub(super) root: File,
+    pub(super) root: SourceRoot,
     source: PathBuf,
     filter: PathFilter,
     trusts_marks: bool,
@@ -127,17 +128,19 @@ pub(super) struct Listing {
 impl Listing {
     /// Walks `source`. `is_kept` says whether somebody has the content of an entry, and may refuse it.
     pub(super) fn new(
-        source: &Path,
+        source: &Source,
         first_walk: PathBuf,
         filter: PathFilter,
         mut is_kept: impl FnMut(&CapturedEntry) -> io::Result<bool>,
     ) -> io::Result<Self> {
         let mut out = BufWriter::new(File::create(&first_walk)?);
+        let root = source.open()?;
+        let file_system = rustix::fs::fstatfs(source.graft().unwrap_or(&root.handle))?;
         let mut listing = Self {
-            root: look_at(source).map_err(naming(source, Path::new("")))?,
-            source: source.to_owned(),
+            root,
+            source: source.path.clone(),
             filter,
-            trusts_marks: i128::from(rustix::fs::statfs(source)?.f_type) != TMPFS_MAGIC,
+            trusts_marks: i128::from(file_system.f_type) != TMPFS_MAGIC,
             first_walk,
             offsets: Vec::new(),
             changed: BTreeMap::new(),
@@ -301,7 +304,7 @@ impl Listing {
     }
 
     fn find(&self, path: &Path) -> io::Result<Option<(File, Metadata)>> {
-        match look_below(&self.root, path) {
+        match self.root.look_below(path) {
             _ if !self.filter.0(path) => Ok(None),
             Err(error) if is_gone(&error) => Ok(None),
             found => {
@@ -336,7 +339,7 @@ impl Listing {
             }
             let Some(entry) = walk.next_entry()? else { return Ok(()) };
             next = if self.filter.0(&entry.path) {
-                entry.look().map_err(naming(&source, &entry.path))?
+                self.root.look(&entry).map_err(naming(&source, &entry.path))?
             } else {
                 None
             };

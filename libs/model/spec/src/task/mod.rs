@@ -2,6 +2,7 @@
 
 pub mod agent_text;
 pub mod fault;
+pub mod host_paths;
 pub mod image;
 pub mod image_pull;
 pub mod port_conflict;

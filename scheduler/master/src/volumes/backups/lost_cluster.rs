@@ -106,7 +106,9 @@ async fn restore_volume(
     let to = to.ok_or_else(|| {
         refused("no agent has room for its tasks and meets their constraints: add a machine")
     })?;
+    let repository = RemoteRepository::of(cluster, &backups.settings)?;
+    repository.reaching_worker().await?;
     let transfer = ServedTransfer::new(cluster, claim.key());
     commit(cluster, transfer.begin(VolumeTransferKind::Restore, Some(to))).await?;
-    RemoteRepository::of(cluster, &backups.settings)?.restore(&transfer, latest.id).await
+    repository.restore(&transfer, latest.id).await
 }

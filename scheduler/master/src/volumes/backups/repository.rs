@@ -30,8 +30,9 @@ use transfer::{
 };
 
 use crate::context::MasterContext;
+use crate::volumes::host_paths;
 use crate::volumes::reconciler::backup_workers;
-use crate::volumes::served::{RestoreTarget, ServedTransfer};
+use crate::volumes::served::{CopyOrigin, RestoreTarget, ServedTransfer};
 
 pub(super) const KEYS_PURPOSE: &str = "keys in a backup";
 const SECRETS_PURPOSE: &str = "target of backups";
@@ -216,7 +217,11 @@ impl RemoteRepository {
             )
             .await
         };
-        transfer.restore_with(fill).await
+        // An agent of 0.7 also lists the backups that it has made of empty anchors.
+        let lister =
+            self.reaching.get().filter(|agent| host_paths::are_known_to(&self.cluster.state(), agent));
+        let origin = if lister.is_some() { CopyOrigin::Directory } else { CopyOrigin::Unknown };
+        transfer.restore_from(origin, fill).await
     }
 
     async fn call(&self, agent: &AgentId, action: BackupAction, body: Vec<u8>) -> TransferResult {

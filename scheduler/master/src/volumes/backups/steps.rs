@@ -7,26 +7,43 @@ use std::time::Duration;
 
 use base::ids::{AgentId, GroupId};
 use spec::backups::BackupSubject;
-use state::{BackupCommand, BackupResult, Backups, Command, Condition, State};
+use state::{BackupCommand, BackupResult, Backups, Command, Condition, State, VolumeClaim};
 use system::clock;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use transfer::{BackupAction, ClusterParts, TransferError, TransferResult};
 
 use super::repository::{KEYS_PURPOSE, RemoteRepository, cluster_keys, refused};
 use crate::backup::{self, BackupHeader};
 use crate::context::MasterContext;
+use crate::volumes::host_paths::link_host_paths;
 
 /// Time between two attempts to record a result.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Time for an agent to look at the directories of anchors.
+const LINK_TIME_MAX: Duration = Duration::from_secs(60);
 
 pub(in crate::volumes) async fn take(
     cluster: &Arc<MasterContext>,
     subjects: &[BackupSubject],
 ) -> TransferResult<()> {
-    let backups = cluster.state().backups.clone().ok_or_else(|| refused("backups are off"))?;
+    let linked = link_anchors(cluster, subjects).await;
+    let state = cluster.state();
+    let backups = state.backups.clone().ok_or_else(|| refused("backups are off"))?;
+    let is_bare = |subject: &BackupSubject| {
+        claim_of(&state, subject)
+            .is_some_and(|claim| state.is_bare_anchor(claim) && state.host_path_of(claim).is_some())
+    };
+    // A bare anchor has nothing to save. Its request is served all the same, and its result does not count as a backup.
+    let (bare, saved): (Vec<_>, Vec<_>) = subjects.iter().cloned().partition(is_bare);
+    let subjects = &saved[..];
+
     let began_at = clock::now();
     let attempt = async {
+        linked?;
+        if subjects.is_empty() {
+            return Ok(Vec::new());
+        }
         let repository = RemoteRepository::of(cluster, &backups.settings)?;
         if subjects == [BackupSubject::Prune] {
             if !backups.may_prune(clock::now(), clock::wall()) {
@@ -45,7 +62,7 @@ pub(in crate::volumes) async fn take(
     };
     let sizes = attempt.await;
     cluster.volumes.backup_bytes.store(0, Ordering::Relaxed);
-    for (at, subject) in subjects.iter().cloned().enumerate() {
+    for (at, subject) in subjects.iter().chain(&bare).cloned().enumerate() {
         let result = match &sizes {
             Ok(sizes) => {
                 BackupResult::Succeeded { began_at, bytes: sizes.get(at).copied().unwrap_or_default() }
@@ -69,6 +86,26 @@ pub(in crate::volumes) async fn take(
     }
     fully_saved(&cluster.state(), subjects).iter().for_each(|name| cluster.notifier.backup_succeeded(name));
     sizes.map(drop)
+}
+
+fn claim_of<'a>(state: &'a State, subject: &BackupSubject) -> Option<&'a VolumeClaim> {
+    let BackupSubject::Volume(key) = subject else { return None };
+    state.volumes.get(key).map(|claim| &**claim)
+}
+
+/// Links the anchors among the subjects to their directories. Those with an obstacle are no subjects, so once in each round, with the
+/// cluster's own step, their agents look whether it is still there.
+async fn link_anchors(cluster: &MasterContext, subjects: &[BackupSubject]) -> TransferResult<()> {
+    let state = cluster.state();
+    if subjects == [BackupSubject::Cluster] {
+        for anchor in state.volumes_with_data().filter(|claim| claim.host_path_obstacle().is_some()) {
+            let linking = link_host_paths(cluster, std::slice::from_ref(&**anchor));
+            let _tried_again_in_the_next_round = timeout(LINK_TIME_MAX, linking).await;
+        }
+    }
+    let claims = Vec::from_iter(subjects.iter().filter_map(|subject| claim_of(&state, subject)).cloned());
+    let linked = timeout(LINK_TIME_MAX, link_host_paths(cluster, &claims)).await;
+    linked.map_err(|_| refused("the disk with a host path does not answer"))?
 }
 
 /// Returns the owners of these subjects, and the apps that mount them, if none of their backups waits or has failed.

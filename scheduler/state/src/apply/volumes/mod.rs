@@ -2,6 +2,7 @@
 
 pub(super) mod backups;
 pub(super) mod external_volumes;
+mod host_paths;
 mod mirrors;
 pub(super) mod resident;
 mod shared;
@@ -238,7 +239,10 @@ impl ApplyContext<'_> {
             {
                 kept.copies.left_with.extend(shared.iter().filter(|key| **key != claim.key()).cloned());
             }
-            if claim.shared_id().is_some() && !mutants::is_enabled(Mutant::ForgetExclusion) {
+            if claim.shared_id().is_some()
+                && claim.host_path_obstacle().is_none()
+                && !mutants::is_enabled(Mutant::ForgetExclusion)
+            {
                 kept.copies.was_excluded = self.state.is_excluded_from_backups(&claim);
             }
             if let Some(policy) = self.state.volume(&claim).asked_policy() {

@@ -62,6 +62,7 @@ impl ApplyContext<'_> {
                     self.replace_claim(claim);
                 }
             }
+            VolumeStep::NoteHostPath(note) => self.note_host_path(claim, note)?,
             VolumeStep::Delete => self.delete_shared_volume(&claim)?,
             VolumeStep::DismissFailure => {
                 claim.copies.is_failure_dismissed = true;

@@ -15,7 +15,9 @@
 //! Claims are what is stored. Decisions about data read them as a [`Volume`](volume::Volume), with its [`replicas`].
 
 pub(super) mod backups;
+pub(super) mod data_places;
 pub(super) mod empty_start;
+pub(super) mod host_paths;
 pub(super) mod mirrors;
 pub(super) mod replicas;
 mod shared;

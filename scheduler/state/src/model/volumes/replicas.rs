@@ -116,6 +116,9 @@ impl Volume<'_> {
     fn backup(&self, intact_at: Option<Timestamp>) -> Option<Replica> {
         let saved_at = |claim: &VolumeClaim| {
             let record = self.state.backups.as_ref()?.records.get(&BackupSubject::Volume(claim.key()))?;
+            if self.state.has_only_empty_backup(claim) {
+                return None;
+            }
             record
                 .succeeded_at
                 .filter(|_| record.shrunk.zip(intact_at).is_none_or(|((at, _), intact_at)| at < intact_at))

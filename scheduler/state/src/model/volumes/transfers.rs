@@ -16,7 +16,7 @@ use spec::primitives::resources::Resources;
 use spec::task::volumes::VolumeKey;
 
 use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirements, VOLUME_TRANSFERS_SINCE, speaks};
-use crate::model::{Agent, Mirror, MirrorRefusal, MirrorStep, Presence, State, VolumeClaim};
+use crate::model::{Agent, HostPathNote, Mirror, MirrorRefusal, MirrorStep, Presence, State, VolumeClaim};
 
 /// How long a failure is shown.
 const FAILURE_SHOWN_MILLIS: u64 = 24 * 3_600_000;
@@ -131,6 +131,8 @@ pub struct VolumeCopies {
     pub left_with: BTreeSet<VolumeKey>,
     /// Whether a task of a new shared volume was lost before it was reported running. It may have written all the same.
     pub may_have_data: bool,
+    /// The directory of the machine that it stands for, if it is an anchor. Since level 20.
+    pub host_path: Option<HostPathNote>,
 }
 
 base::tagged_fields!(VolumeCopies {
@@ -146,6 +148,7 @@ base::tagged_fields!(VolumeCopies {
     10 was_excluded = false;
     11 left_with = BTreeSet::new();
     12 may_have_data = false;
+    13 host_path = None;
 });
 base::serde_as_tagged_fields!(VolumeTransfer, VolumeCopies);
 
@@ -192,6 +195,8 @@ pub enum VolumeStep {
     },
     /// Changes the mirror, and those of connected volumes.
     Mirror(MirrorStep),
+    /// Notes whether an anchor carries its directory.
+    NoteHostPath(HostPathNote),
 }
 
 /// Why a [`VolumeCommand`] was refused.
