@@ -63,9 +63,11 @@ pub(crate) async fn answer(
     let _kept = KeptProgress(progress.clone());
     Ok(match call.action {
         VolumeAction::Scan => blocking(move || scan(&path, source, &mut locked(&progress))).await?.into(),
-        VolumeAction::Compare { pass } => {
+        VolumeAction::Compare { pass, source_bytes } => {
             let manifest = body.into_bytes(MANIFEST_BYTES_MAX).await?;
-            blocking(move || compare(&path, &mut locked(&progress), pass, &manifest)).await?.into()
+            blocking(move || compare(&path, &mut locked(&progress), pass, source_bytes, &manifest))
+                .await?
+                .into()
         }
         VolumeAction::ReadBlocks | VolumeAction::ReadCompressed => {
             let blocks = blobs::decode_refs(&body.into_bytes(LIST_BYTES_MAX).await?)?;
@@ -188,14 +190,22 @@ fn scan(path: &Path, source: Source, progress: &mut CopyProgress) -> io::Result<
     Ok(progress.scan.insert(scan).tree.encode())
 }
 
-fn compare(path: &Path, progress: &mut CopyProgress, pass: u64, manifest: &[u8]) -> io::Result<Vec<u8>> {
+fn compare(
+    path: &Path,
+    progress: &mut CopyProgress,
+    pass: u64,
+    source_bytes: Option<u64>,
+    manifest: &[u8],
+) -> io::Result<Vec<u8>> {
     check_takes_passes(path)?;
     let tree = Tree::decode(manifest)?;
     files::make_dir(parent_of(path), files::PRIVATE)?;
     if progress.written.is_none() && path.try_exists()? {
         progress.written = Some(blobs::scan_copy(path)?.tree);
     }
-    check_space(DiskSpace::of(parent_of(path))?, growth(&tree, progress.written.as_ref()))?;
+    let mut need = growth(&tree, progress.written.as_ref());
+    need.bytes = need.bytes.min(source_bytes.unwrap_or(u64::MAX));
+    check_space(DiskSpace::of(parent_of(path))?, need)?;
     let is_first = progress.written.as_ref().is_none_or(|written| written.entries().len() == 1);
     let base = is_first.then(|| earlier_copy(path)).flatten();
     progress.base = base.and_then(|base| blobs::scan(&base, ScanMode::Plain).ok());
@@ -298,7 +308,7 @@ mod tests {
     ) -> TransferResult<usize> {
         let manifest = call(from, VolumeAction::Scan, TransferBody::default()).await?;
         meanwhile();
-        let needed = call(to, VolumeAction::Compare { pass: 1 }, manifest).await?;
+        let needed = call(to, VolumeAction::Compare { pass: 1, source_bytes: None }, manifest).await?;
         let blocks = call(from, VolumeAction::ReadCompressed, needed).await?.into_bytes(usize::MAX).await?;
         let bytes = blocks.len();
         call(to, VolumeAction::WriteCompressed { pass: 1, is_last }, blocks.into()).await.map(|_| bytes)

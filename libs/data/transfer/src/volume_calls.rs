@@ -26,6 +26,9 @@ pub enum VolumeAction {
     Compare {
         /// A random number, so that calls of different passes are not mixed up.
         pass: u64,
+        /// What the volumes take on the source's disk, if that was measured. Since protocol 13.
+        #[serde(default)]
+        source_bytes: Option<u64>,
     },
     /// The source answers with these blocks.
     ReadBlocks,

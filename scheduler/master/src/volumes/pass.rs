@@ -3,12 +3,13 @@
 use base::ids::InstanceId;
 use spec::task::volumes::VolumeKey;
 use state::feasibility::speaks;
-use transfer::{AgentCall, TransferBody, TransferResult, VolumeAction, VolumeCall};
+use transfer::{AgentCall, TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
 
 use crate::context::Pipe;
 
 /// The first version of the protocol with compressed blocks.
 const COMPRESSION_SINCE: u16 = 11;
+const ANSWER_BYTES_MAX: usize = 64;
 
 /// Makes `target` equal to `source`: exactly if `is_last`, and otherwise as far as a task that writes allows. Both agents check that
 /// the instance `stopped` has no task.
@@ -23,13 +24,27 @@ pub(super) async fn copy_volumes(
         AgentCall::Volume(VolumeCall { directory: directory.clone(), stopped: stopped.clone(), action })
     };
     let pass = fastrand::u64(..);
-    let compare = call(&target, VolumeAction::Compare { pass });
-    let needed = pipe.run(call(&source, VolumeAction::Scan), TransferBody::default(), compare).await?;
+    let compare = |source_bytes| {
+        let compare = call(&target, VolumeAction::Compare { pass, source_bytes });
+        pipe.run(call(&source, VolumeAction::Scan), TransferBody::default(), compare)
+    };
+    let needed = match compare(None).await {
+        // A manifest does not show the holes within a block. Measuring reads every directory, so it waits until it matters.
+        Err(TransferError::NoSpace(_)) => compare(used_bytes(pipe, &source).await?).await?,
+        needed => needed?,
+    };
     let (read, write) = match compresses(pipe) {
         true => (VolumeAction::ReadCompressed, VolumeAction::WriteCompressed { pass, is_last }),
         false => (VolumeAction::ReadBlocks, VolumeAction::WriteBlocks { pass, is_last }),
     };
     pipe.run(call(&source, read), needed, call(&target, write)).await.map(drop)
+}
+
+async fn used_bytes(pipe: &Pipe<'_>, source: &VolumeKey) -> TransferResult<Option<u64>> {
+    let keys = TransferBody::json(&[source]);
+    let answer = pipe.cluster.call_naming(pipe.from, &AgentCall::MeasureVolumes, keys).await?;
+    let [bytes]: [Option<u64>; 1] = answer.into_json(ANSWER_BYTES_MAX).await?;
+    Ok(bytes)
 }
 
 /// Whether both ends know compressed blocks.
