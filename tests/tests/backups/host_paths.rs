@@ -155,22 +155,28 @@ fn a_host_path_moves_and_fails_over_with_its_data() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_sparse_file_is_restored_to_a_disk_that_is_smaller_than_its_length() -> anyhow::Result<()> {
+fn a_sparse_file_is_restored_and_moved_to_a_disk_that_is_smaller_than_its_length() -> anyhow::Result<()> {
     in_namespace(|scratch| {
         let directory = tempfile::tempdir_in("/var/tmp")?;
-        let site = Site::new(scratch, &["small"])?;
-        site.run(0, "mkdir /var/lib/gantry; mount -t tmpfs -o size=150m,mode=755 disk /var/lib/gantry")?;
-        site.init(0..1, "")?;
+        let site = Site::new(scratch, &["one", "two"])?;
+        for machine in 0..2 {
+            site.run(
+                machine,
+                "mkdir /var/lib/gantry; mount -t tmpfs -o size=150m,mode=755 disk /var/lib/gantry",
+            )?;
+        }
+        site.init(0..2, "")?;
         let app = r#"{"id": "/db", "cmd": "exec sleep 1000", "cpus": 0.1, "mem": 32,
             "container": {"type": "MESOS", "volumes": [{"containerPath": "data", "mode": "RW", "persistent": {"size": 10}}]}}"#;
         fs::write(site.0.machines[0].disk.join("db.json"), app)?;
         site.run(0, "clusterctl deploy db.json")?;
         let inside = |script: &str| site.run(0, &format!("clusterctl exec /db -- sh -ec '{script}'"));
-        inside("echo row > data/map; truncate -s 200M data/map")?;
+        // A page in each MiB.
+        inside("for size in $(seq 200); do echo row >> data/map; truncate -s ${size}M data/map; done")?;
 
         site.run(0, &format!("clusterctl backups enable {}", directory.path().display()))?;
         inside("rm data/map")?;
-        site.run(0, "clusterctl backups restore /db")?;
+        site.run(0, "clusterctl backups restore /db; clusterctl volumes move /db")?;
         assert_eq!(inside("head -c 4 data/map; stat -c %s data/map")?, "row\n209715200\n");
         Ok(())
     })

@@ -165,10 +165,8 @@ fn host_paths_keep_a_service_on_the_machine_with_their_data() -> anyhow::Result<
             assert_eq!(cluster.run(&["exec", app, "--", "cat", "/d/f"])?.trim(), host);
         }
         assert_eq!(replaced_by(&cluster, || up(""))?, [""; 0]);
-        for volume in ["/shop/data", "/shop/fresh"] {
-            let refusal = failing(&mut cluster.clusterctl(&["volumes", "move", volume])?)?;
-            assert!(refusal.contains("No other agent can take"), "{refusal}");
-        }
+        cluster.run(&["volumes", "move", "/shop/data", "--to", "m2"])?;
+        assert_eq!(cluster.run(&["exec", "/shop/writer", "--", "cat", "/d/f"])?.trim(), "m3");
         assert!(up("'/srv/m1:/other:ro'").unwrap_err().to_string().contains("has data on m1"));
         Ok(())
     })
