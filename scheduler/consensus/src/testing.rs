@@ -133,6 +133,10 @@ impl LogStore for GatedStore {
         self.0.log_state()
     }
 
+    fn doubt(&self) -> Option<crate::store::Promises> {
+        self.0.doubt()
+    }
+
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
         self.0.entries(low, high, max_bytes)
     }

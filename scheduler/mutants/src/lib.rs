@@ -45,6 +45,10 @@ pub enum Mutant {
     /// A heartbeat commits the index that the leader remembers as acknowledged, whatever the follower's log
     /// holds there.
     CommitUnseen,
+    /// A master whose log has lost its last records votes like any other.
+    TrustDamagedLog,
+    /// A master with a torn write votes only after a leader has repaired its log.
+    DoubtForever,
     /// A leader commits entries that are only on its own disk.
     CommitAlone,
     /// Two entries are applied in the wrong order.

@@ -3,7 +3,7 @@
 //! it. After any other call, call [`RaftNode::ready`].
 //!
 //! Only this file implements the node, and reads and changes its fields. Parts that can be told apart are objects and functions
-//! of their own, which get what they need as arguments: proposals (`requests`), `reads`, `elections`, `group_membership`,
+//! of their own, which get what they need as arguments: proposals (`requests`), `reads`, `elections`, `doubt`, `group_membership`,
 //! `snapshots`, and `message_checks`.
 //!
 //! What raft has ready after an input is handled in the order that Raft's guarantees require: entries become
@@ -12,6 +12,7 @@
 //! append follows soon, [`RaftNode::announce_commit`] sends the commit index.
 
 pub(crate) mod conf_change;
+pub(crate) mod doubt;
 pub(crate) mod elections;
 pub(crate) mod group_membership;
 pub(crate) mod logger;
@@ -25,6 +26,7 @@ pub(crate) mod status;
 pub(crate) mod transport;
 
 use conf_change::MemberChange;
+use doubt::{AppendSummary, Doubt};
 use elections::{ELECTION_TICKS, ElectionTimeout, HEARTBEAT_TICKS, LeadershipTransfer};
 use group_membership::GroupMembership;
 use message_checks::MessageFilter;
@@ -112,6 +114,8 @@ pub struct RaftNode<M: RaftStateMachine, S: LogStore> {
     /// Answers to other requests than proposals that `ready` has yet to return.
     answers: Vec<(u64, Result<(), ProposeError>)>,
     election_timeout: ElectionTimeout,
+    /// Set while the log may lack entries that this member has acknowledged.
+    doubt: Option<Doubt>,
     message_filter: MessageFilter,
     snapshots: SnapshotSchedule,
     snapshot_transfers: SnapshotTransfers,
@@ -129,7 +133,8 @@ pub struct RaftNode<M: RaftStateMachine, S: LogStore> {
 impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
     /// Opens a node and restores the machine from the store's snapshot, if there is one. `ready` applies the
     /// entries after it.
-    pub fn open(config: RaftNodeConfig, store: S, mut machine: M) -> Result<Self, RaftNodeError> {
+    pub fn open(config: RaftNodeConfig, mut store: S, mut machine: M) -> Result<Self, RaftNodeError> {
+        let doubt = Doubt::of_store(&mut store)?;
         let meta = store.log_state().snapshot().clone();
         let mut snapshots = SnapshotSchedule::new(config.snapshots);
         if meta.index > 0 {
@@ -151,6 +156,7 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
             transfer: LeadershipTransfer::default(),
             answers: Vec::new(),
             election_timeout,
+            doubt,
             message_filter: MessageFilter::new(),
             snapshots,
             snapshot_transfers: SnapshotTransfers::default(),
@@ -166,6 +172,9 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.message_filter.tick();
+        if let Some(doubt) = &self.doubt {
+            doubt.report(&self.raw.raft, &self.machine, self.ticks);
+        }
         self.announce_commit();
         self.election_timeout.update(&mut self.raw.raft);
         self.raw.tick();
@@ -213,6 +222,11 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
         if !self.message_filter.accepts(&message, raft, members, machine, self.ticks) {
             return;
         }
+        if let Some(doubt) = &mut self.doubt
+            && !doubt.screen(&mut message, &self.raw.raft)
+        {
+            return;
+        }
         let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
         if is_heartbeat && !message_checks::has_entry_of_leader(&self.raw.raft.raft_log, &message) {
             message.commit = 0;
@@ -227,8 +241,12 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
         self.election_timeout.update(&mut self.raw.raft);
         let asked_to_campaign = message.get_msg_type() == MessageType::MsgTimeoutNow;
         let (from, term) = (message.from, self.raw.raft.term);
+        let append = AppendSummary::of(&message);
         if let Err(error) = self.raw.step(message) {
             tracing::debug!(%error, "raft refused a message");
+        }
+        if let (Some(doubt), Some(append)) = (&mut self.doubt, append) {
+            doubt.note_append(append, &self.raw.raft);
         }
         if term > 0 {
             self.message_filter.note_term_raised(self.raw.raft.term - term);
@@ -411,6 +429,7 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
             unsent.extend(self.send(transport, ready.take_persisted_messages()));
         }
         self.persist(&mut ready)?;
+        self.end_doubt_if_over()?;
         let committed = ready.take_committed_entries();
         unsent.extend(self.send(transport, ready.take_persisted_messages()));
         // This comes before entries are applied: raft needs the leader's own progress here, and a leader that
@@ -440,8 +459,24 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
         let installed = install.as_ref().map(|install| install.meta.clone());
         let hard_state = Some(self.raw.raft.hard_state());
         let entries = ready.take_entries();
-        self.raw.mut_store().commit(WriteBatch { install, entries, hard_state })?;
+        let leader = self.leader();
+        self.raw.mut_store().commit(WriteBatch {
+            install,
+            entries,
+            hard_state,
+            leader,
+            ends_doubt: false,
+        })?;
         installed.map_or(Ok(()), |meta| self.restore_installed(meta))
+    }
+
+    /// Records that the log is whole again. Everything that raft has accepted must be on disk.
+    fn end_doubt_if_over(&mut self) -> Result<(), RaftNodeError> {
+        if self.doubt.take_if(|doubt| doubt.is_over(&self.raw.raft)).is_some() {
+            self.raw.mut_store().commit(WriteBatch { ends_doubt: true, ..WriteBatch::default() })?;
+            tracing::info!("the log is as long as those of the other masters: this master votes as usual");
+        }
+        Ok(())
     }
 
     fn restore_installed(&mut self, meta: SnapshotMetadata) -> Result<(), RaftNodeError> {
@@ -457,7 +492,10 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
     /// not be sent because a newer one has replaced it.
     fn send(&mut self, transport: &dyn Transport, messages: Vec<Message>) -> Vec<u64> {
         let mut unsent = Vec::new();
-        for message in messages {
+        for mut message in messages {
+            if let Some(doubt) = &self.doubt {
+                doubt.amend(&mut message, &self.raw.raft);
+            }
             let to = message.to;
             if message.get_msg_type() != MessageType::MsgSnapshot {
                 transport.send(to, message);

@@ -70,7 +70,7 @@ fn restore(dir: &Path, whole: &[(PathBuf, Vec<u8>)]) {
 }
 
 /// Copies what is on disk while a store is open, which is what its process would leave if it died now.
-fn as_left_behind(dir: &Path) -> tempfile::TempDir {
+pub(super) fn as_left_behind(dir: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     for (path, bytes) in files(dir) {
         fs::write(copy.path().join(path.file_name().unwrap()), bytes).unwrap();

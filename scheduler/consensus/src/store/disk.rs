@@ -24,8 +24,9 @@ use super::metadata::{self, MetadataDb, corrupt};
 use super::snapshot_files::{SnapshotFiles, snapshot_file_number};
 use super::wal::{SegmentRange, SegmentSizes, StoreDirectory, Wal, segment_number};
 use super::{
-    CompactedLog, Compaction, InitialSnapshot, InstallableSnapshot, LogStore, MemberIdentity, SinkFactory,
-    SnapshotChunks, StagedSnapshot, StoreError, WriteBatch, data_dir, old_formats, unless_disk_full,
+    CompactedLog, Compaction, InitialSnapshot, InstallableSnapshot, LogStore, MemberIdentity, Promises,
+    SinkFactory, SnapshotChunks, StagedSnapshot, StoreError, WriteBatch, data_dir, old_formats,
+    unless_disk_full,
 };
 
 /// A log on disk, locked against other processes. Its files are closed when it is dropped; snapshots that are
@@ -199,10 +200,11 @@ impl DiskStore {
             Some(received) => self.install_snapshot(received, after)?,
             None => before.clone(),
         };
-        if write.entries.is_empty() && *after == begin {
-            return Ok(());
+        if !write.entries.is_empty() || *after != begin {
+            self.wal.note_promises(write, after);
+            self.append(&write.entries, &begin, after)?;
         }
-        self.append(&write.entries, &begin, after)
+        if write.ends_doubt { self.wal.end_doubt() } else { Ok(()) }
     }
 
     /// Makes a snapshot from the leader the current one, and empties the log. Returns the hard state that the
@@ -245,6 +247,10 @@ impl DiskStore {
 impl LogStore for DiskStore {
     fn log_state(&self) -> &LogState {
         &self.log_state
+    }
+
+    fn doubt(&self) -> Option<Promises> {
+        self.wal.doubt()
     }
 
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {

@@ -223,7 +223,8 @@ impl LogState {
         self.bytes += u64::from(bytes);
     }
 
-    fn truncate(&mut self, from: u64) {
+    /// Removes the entries from this index on.
+    pub(super) fn truncate(&mut self, from: u64) {
         while self.last_index() >= from {
             let Some(entry) = self.entries.pop_back() else {
                 return;

@@ -1,9 +1,10 @@
 //! A log store in memory, for tests and simulated clusters. It crashes on request, in the ways that the log
 //! on disk can: a commit is lost, a commit is found although it was never acknowledged, or only the first
 //! part is found of a commit with a snapshot from the leader. `crash_tests` compares both stores. To prove
-//! that a test would notice, the disk can also lose what it has acknowledged as synced.
+//! that a test would notice, the disk can also lose what it has acknowledged as synced. Its last commits can be
+//! damaged, which the store notices as the one on disk does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,14 +14,17 @@ use raft::eraftpb::{Entry, HardState, SnapshotMetadata};
 use super::log_state::LogState;
 use super::snapshot_sink::StagedFiles;
 use super::{
-    CompactedLog, Compaction, InitialSnapshot, InstallableSnapshot, LogStore, SinkFactory, SnapshotChunks,
-    SnapshotSink, StagedSnapshot, StoreError, WriteBatch,
+    CompactedLog, Compaction, InitialSnapshot, InstallableSnapshot, LogStore, Promises, SinkFactory,
+    SnapshotChunks, SnapshotSink, StagedSnapshot, StoreError, WriteBatch,
 };
+
+/// Number of commits that can be damaged: those in the last sector of a log.
+const DAMAGED_COMMITS_MAX: usize = 8;
 
 /// What goes wrong with the next commit. After it the store fails until it is opened again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
-    /// The commit fails, and nothing of it is kept. A torn commit looks like this after recovery.
+    /// The commit fails, and nothing of it is kept.
     Fail,
     /// The commit fails, but is found complete after the crash.
     FailAfterSync,
@@ -49,6 +53,19 @@ struct MemoryDiskImage {
     log_state: LogState,
     log: BTreeMap<u64, Entry>,
     chunks: BTreeMap<(u64, u32), Vec<u8>>,
+    promises: Promises,
+    is_in_doubt: bool,
+    /// The last commits, the latest last.
+    recent: VecDeque<UndoRecord>,
+}
+
+/// What a commit has replaced.
+#[derive(Clone, Debug)]
+struct UndoRecord {
+    hard_state: HardState,
+    /// The index from which it has changed the log, and the entries that were there.
+    from: u64,
+    replaced: BTreeMap<u64, Entry>,
 }
 
 impl MemoryDisk {
@@ -72,7 +89,9 @@ impl MemoryDisk {
         let mut disk = self.lock();
         disk.broken = false;
         disk.now.remove_unused();
-        MemoryStore { log_state: disk.now.log_state.clone(), disk: self.clone() }
+        disk.now.promises = disk.now.promises.corrected_by(&disk.now.log_state);
+        let doubt = disk.now.doubt();
+        MemoryStore { log_state: disk.now.log_state.clone(), doubt, disk: self.clone() }
     }
 
     /// Makes the next commit fail in this way.
@@ -112,6 +131,34 @@ impl MemoryDisk {
         disk.now.chunks.retain(|(file_number, chunk), _| *file_number != current || *chunk < from_chunk);
     }
 
+    /// Leaves the beginning of a commit after the last whole one, as a power cut may. No store may be open.
+    pub fn tear(&self) {
+        self.lock().now.is_in_doubt = true;
+    }
+
+    /// Damages up to `count` of the last commits, which are then lost. Those that a snapshot needs are spared, since a store on disk
+    /// would refuse to open. No store may be open.
+    pub fn damage_last_commits(&self, count: usize) {
+        let image = &mut self.lock().now;
+        let snapshot = image.log_state.snapshot().index;
+        for _ in 0..count {
+            let Some(undo) = image.recent.pop_back_if(|undo| undo.hard_state.commit >= snapshot) else {
+                return;
+            };
+            image.log.split_off(&undo.from);
+            image.log_state.truncate(undo.from);
+            undo.replaced.values().for_each(|entry| image.log_state.push(entry));
+            image.log.extend(undo.replaced);
+            image.log_state.set_hard_state(&undo.hard_state);
+            image.is_in_doubt = true;
+        }
+    }
+
+    /// Whether the log may have lost its last commits ([`LogStore::doubt`]).
+    pub fn is_in_doubt(&self) -> bool {
+        self.lock().now.is_in_doubt
+    }
+
     /// Clears a fault that has not taken effect.
     pub fn clear_fault(&self) {
         self.lock().fault = None;
@@ -128,17 +175,34 @@ impl MemoryDisk {
 }
 
 impl MemoryDiskImage {
+    fn doubt(&self) -> Option<Promises> {
+        self.is_in_doubt.then_some(self.promises)
+    }
+
     fn apply(&mut self, write: &WriteBatch) {
         if write.install.is_some() {
             self.log.clear();
             let (old, _) = self.log_state.snapshot_file();
             self.remove_snapshot_file(old);
         }
-        if let Some(first) = write.entries.first() {
-            self.log.split_off(&first.index);
+        let from = write.entries.first().map_or(u64::MAX, |first| first.index);
+        let replaced = self.log.split_off(&from);
+        if write.install.is_some() {
+            self.recent.clear();
+        } else if !write.entries.is_empty() || write.hard_state.is_some() {
+            if self.recent.len() == DAMAGED_COMMITS_MAX {
+                self.recent.pop_front();
+            }
+            self.recent.push_back(UndoRecord {
+                hard_state: self.log_state.hard_state().clone(),
+                from,
+                replaced,
+            });
         }
         self.log.extend(write.entries.iter().map(|entry| (entry.index, entry.clone())));
         self.log_state.apply(write);
+        self.promises = self.promises.after(write, self.log_state.hard_state());
+        self.is_in_doubt &= !write.ends_doubt;
     }
 
     /// Makes a snapshot of the member's own state the current one, unless there is one that is as new. What
@@ -168,11 +232,16 @@ impl MemoryDiskImage {
 pub struct MemoryStore {
     disk: MemoryDisk,
     log_state: LogState,
+    doubt: Option<Promises>,
 }
 
 impl LogStore for MemoryStore {
     fn log_state(&self) -> &LogState {
         &self.log_state
+    }
+
+    fn doubt(&self) -> Option<Promises> {
+        self.doubt
     }
 
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
@@ -246,6 +315,7 @@ impl LogStore for MemoryStore {
         }
         disk.broken = fault.is_some();
         disk.usable()?;
+        self.doubt = disk.now.doubt();
         drop(disk);
         self.log_state.apply(&write);
         Ok(())

@@ -13,6 +13,7 @@ mod log_state;
 mod memory;
 mod metadata;
 mod old_formats;
+mod promises;
 mod snapshot_files;
 mod snapshot_sink;
 mod timed;
@@ -22,6 +23,8 @@ pub mod wal;
 mod corruption_tests;
 #[cfg(test)]
 mod crash_tests;
+#[cfg(test)]
+mod doubt_tests;
 #[cfg(test)]
 mod recording_disk;
 #[cfg(test)]
@@ -39,6 +42,7 @@ pub use data_dir::OWN_NAME_PREFIXES;
 pub use disk::DiskStore;
 pub use log_state::{EntryId, LogState};
 pub use memory::{DiskFault, MemoryDisk, MemoryStore};
+pub use promises::Promises;
 pub use snapshot_sink::{SinkFactory, SnapshotSink, StagedSnapshot};
 pub use timed::{CommitLatency, CommitStats, DiskOperations, TimedStore};
 
@@ -61,6 +65,10 @@ pub struct MemberIdentity {
 pub trait LogStore: Send + 'static {
     /// Returns what is known of the log without reading it.
     fn log_state(&self) -> &LogState;
+
+    /// Returns what this member has promised, if the log may have lost its last records. That lasts, across restarts, until a
+    /// write has [`WriteBatch::ends_doubt`].
+    fn doubt(&self) -> Option<Promises>;
 
     /// Returns the entries `[low, high)`, which must exist: at most `max_bytes` together, but at least one.
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError>;
@@ -95,6 +103,10 @@ pub struct WriteBatch {
     pub entries: Vec<Entry>,
     /// A new term, vote or commit index.
     pub hard_state: Option<HardState>,
+    /// The leader that the entries come from, if it is known.
+    pub leader: Option<u64>,
+    /// Whether the log is known to be whole again (see [`LogStore::doubt`]).
+    pub ends_doubt: bool,
 }
 
 /// A snapshot whose chunks are on disk, ready to become the current one: from the leader, or the first of a new

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use raft::eraftpb::{Entry, SnapshotMetadata};
 
 use super::{
-    CompactedLog, Compaction, LogState, LogStore, SinkFactory, SnapshotChunks, StoreError, WriteBatch,
+    CompactedLog, Compaction, LogState, LogStore, Promises, SinkFactory, SnapshotChunks, StoreError,
+    WriteBatch,
 };
 
 /// Number of commits by which [`CommitLatency`] judges a disk.
@@ -117,6 +118,10 @@ impl<S: LogStore> TimedStore<S> {
 impl<S: LogStore> LogStore for TimedStore<S> {
     fn log_state(&self) -> &LogState {
         self.store.log_state()
+    }
+
+    fn doubt(&self) -> Option<Promises> {
+        self.store.doubt()
     }
 
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {

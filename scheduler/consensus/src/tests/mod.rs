@@ -1,5 +1,6 @@
 //! Tests of whole members and groups, and the state machine that they use, which records how it was called.
 
+mod damaged_logs;
 mod driver;
 mod group;
 mod invalid_messages;

@@ -5,7 +5,7 @@
 //! Numbers are little-endian. Frame: length of the payload (4 bytes), checksum (4), sequence number xor the
 //! segment's salt (8), payload, zeros up to a multiple of 8. Payload: length of the hard state (4), hard
 //! state, then for each entry its length (4) and the entry. An empty payload says that the log was closed in
-//! order.
+//! order. What follows the last frame is described in `log_end`.
 
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
@@ -20,6 +20,8 @@ const MAGIC: [u8; 8] = *b"GANTRYL1";
 const SUM_BYTES: usize = 4;
 /// Offset of the hard state in a header.
 const STATE_AT: usize = 64;
+/// Offset of [`SegmentHeader::has_end_mark`], where releases up to 0.7 write a zero and read nothing.
+const END_MARK_FLAG_AT: usize = SEGMENT_HEADER_BYTES - SUM_BYTES - 1;
 
 /// The first block of a segment.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,6 +38,8 @@ pub(super) struct SegmentHeader {
     pub salt: u64,
     /// The hard state when the segment was begun.
     pub hard_state: HardState,
+    /// Whether it was begun by a release that marks the end of the log.
+    pub has_end_mark: bool,
 }
 
 impl SegmentHeader {
@@ -50,6 +54,7 @@ impl SegmentHeader {
         block.extend_from_slice(&(state.len() as u64).to_le_bytes());
         block.extend_from_slice(&state);
         block.resize(SEGMENT_HEADER_BYTES - SUM_BYTES, 0);
+        block[END_MARK_FLAG_AT] = self.has_end_mark.into();
         block.extend_from_slice(&crc32fast::hash(&block).to_le_bytes());
         block
     }
@@ -69,11 +74,12 @@ impl SegmentHeader {
             first_sequence: number(content, 40)?,
             salt: number(content, 48)?,
             hard_state: HardState::parse_from_bytes(state).ok()?,
+            has_end_mark: content[END_MARK_FLAG_AT] != 0,
         })
     }
 }
 
-fn number(bytes: &[u8], at: usize) -> Option<u64> {
+pub(super) fn number(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
@@ -137,7 +143,8 @@ impl FrameChecksum {
         Self { begun, salt: header.salt }
     }
 
-    fn sum(&self, sequence: u64, payload: &[u8]) -> u32 {
+    /// Returns the checksum of bytes that belong to this sequence number.
+    pub(super) fn sum(&self, sequence: u64, payload: &[u8]) -> u32 {
         let mut sum = self.begun.clone();
         sum.update(&sequence.to_le_bytes());
         sum.update(&(payload.len() as u64).to_le_bytes());
@@ -195,6 +202,7 @@ mod tests {
             first_sequence: 40,
             salt: 0x1234_5678_9abc,
             hard_state: state,
+            has_end_mark: true,
         }
     }
 

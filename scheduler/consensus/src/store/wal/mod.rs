@@ -6,11 +6,12 @@
 //! A segment comes into use in steps: a file full of zeros, or an old segment, is renamed; its header is
 //! written and synced, and so is its name; `raft.redb` records the segment; then frames follow. Therefore a
 //! file that `raft.redb` does not list holds nothing, and one that it lists is whole except for its last
-//! frame.
+//! frame. `log_end` shows whether that one may be lost.
 
 mod file_system;
 pub mod frame;
 mod frame_index;
+mod log_end;
 mod replay;
 mod segment_pool;
 
@@ -24,9 +25,10 @@ use uuid::Uuid;
 pub(super) use file_system::{FileHandle, FileSystem};
 pub(super) use file_system::{StoreDirectory, StoreFile};
 
-use super::StoreError;
+use super::{Promises, StoreError, WriteBatch};
 use frame::{FrameChecksum, SEGMENT_HEADER_BYTES, SegmentHeader, frame_bytes};
 use frame_index::{FrameIndex, FrameLocation};
+use log_end::{END_BYTES, PROMISES_BYTES};
 use segment_pool::{SegmentPool, preallocate};
 
 /// Sizes of segments in bytes.
@@ -73,6 +75,8 @@ struct Segment {
     first_sequence: u64,
     /// The highest index of an entry in it, including entries that were replaced later.
     index_max: u64,
+    /// See [`SegmentHeader::has_end_mark`].
+    has_end_mark: bool,
 }
 
 /// The write-ahead log, with its segments open.
@@ -92,6 +96,11 @@ pub(super) struct Wal {
     closed: bool,
     /// Whether the newest segment has bytes after its last frame that may be the beginning of a lost one.
     torn: bool,
+    /// Whether frames may be lost that were acknowledged.
+    is_in_doubt: bool,
+    /// The promises as of the frame that is written next, and whether the newest segment has them.
+    promises: Promises,
+    has_written_promises: bool,
     /// The frame that is written next.
     buffer: Vec<u8>,
 }
@@ -138,6 +147,9 @@ impl Wal {
             next_sequence: 1,
             closed: false,
             torn: false,
+            is_in_doubt: false,
+            promises: Promises::of(&state),
+            has_written_promises: false,
             buffer: Vec::new(),
         };
         wal.write_header(file, bytes, state)?;
@@ -155,10 +167,9 @@ impl Wal {
             first_sequence: sequence,
             salt,
             hard_state: state,
+            has_end_mark: true,
         };
         file.write(0, &header.encode())?;
-        file.sync()?;
-        self.folder.sync()?;
         self.segments.push_back(Segment {
             number,
             file,
@@ -166,9 +177,62 @@ impl Wal {
             checksum: FrameChecksum::of(&header),
             first_sequence: sequence,
             index_max: 0,
+            has_end_mark: true,
         });
         self.offset = SEGMENT_HEADER_BYTES as u64;
+        self.write_promises()?;
+        self.write_end()?;
+        self.folder.sync()
+    }
+
+    /// Returns the promises if frames may be lost.
+    pub(super) fn doubt(&self) -> Option<Promises> {
+        self.is_in_doubt.then_some(self.promises)
+    }
+
+    /// Records durably that the log is whole.
+    pub(super) fn end_doubt(&mut self) -> Result<(), StoreError> {
+        self.is_in_doubt = false;
+        self.write_end()
+    }
+
+    /// Takes note of what the next frame promises. It leaves the hard state `state`.
+    pub(super) fn note_promises(&mut self, write: &WriteBatch, state: &HardState) {
+        let promises = self.promises.after(write, state);
+        self.has_written_promises &= promises == self.promises;
+        self.promises = promises;
+    }
+
+    /// Writes the promises, without a sync.
+    fn write_promises(&mut self) -> Result<(), StoreError> {
+        let segment = self.segments.back().expect("there is always a segment");
+        if log_end::has_room(self.offset, segment.bytes) {
+            let record = log_end::encode_promises(&segment.checksum, self.promises);
+            segment.file.write(segment.bytes - PROMISES_BYTES as u64, &record)?;
+        }
+        self.has_written_promises = true;
         Ok(())
+    }
+
+    /// Writes what follows the last frame, and syncs the segment.
+    fn write_end(&self) -> Result<(), StoreError> {
+        let segment = self.segments.back().expect("there is always a segment");
+        if let Some(end) = self.end_at(self.offset, self.next_sequence) {
+            segment.file.write(self.offset, &end)?;
+        }
+        segment.file.sync()
+    }
+
+    /// Returns what follows frames that end at `offset`, if there is room for it.
+    fn end_at(&self, offset: u64, next_sequence: u64) -> Option<[u8; END_BYTES]> {
+        let segment = self.segments.back().expect("there is always a segment");
+        if !log_end::has_room(offset, segment.bytes) {
+            return None;
+        }
+        if self.is_in_doubt {
+            return Some([0; END_BYTES]);
+        }
+        Some(log_end::end_mark(&segment.checksum, next_sequence))
     }
 
     /// Returns the range of segments that hold the log.
@@ -180,8 +244,8 @@ impl Wal {
         self.segments.back_mut().expect("there is always a segment")
     }
 
-    /// Encodes the next frame. Returns whether the newest segment has room for this frame and for a further one that closes the
-    /// log.
+    /// Encodes the next frame. Returns whether the newest segment has room for this frame, for a further one that closes the
+    /// log, and for the records of `log_end`.
     pub(super) fn encode(&mut self, entries: &[Entry], state: &HardState) -> bool {
         frame::encode(&mut self.buffer, state, entries);
         let (needed, bytes) = (self.bytes_needed(), self.newest().bytes);
@@ -189,7 +253,8 @@ impl Wal {
     }
 
     fn bytes_needed(&self) -> u64 {
-        (frame_bytes(self.buffer.len() - frame::FRAME_HEAD_BYTES) + frame::FRAME_HEAD_BYTES) as u64
+        let frames = frame_bytes(self.buffer.len() - frame::FRAME_HEAD_BYTES) + frame::FRAME_HEAD_BYTES;
+        (frames + END_BYTES + PROMISES_BYTES) as u64
     }
 
     /// Begins the segment that the encoded frame goes to; `state` is the hard state before that frame.
@@ -224,13 +289,20 @@ impl Wal {
     }
 
     fn write_frame(&mut self) -> Result<usize, StoreError> {
+        if !self.has_written_promises {
+            self.write_promises()?;
+        }
         let segment = self.segments.back().expect("there is always a segment");
         segment.checksum.complete_frame(&mut self.buffer, self.next_sequence);
+        let bytes = self.buffer.len();
+        if let Some(end) = self.end_at(self.offset + bytes as u64, self.next_sequence + 1) {
+            self.buffer.extend_from_slice(&end);
+        }
         segment.file.write(self.offset, &self.buffer)?;
         segment.file.sync()?;
-        self.offset += self.buffer.len() as u64;
+        self.offset += bytes as u64;
         self.next_sequence += 1;
-        Ok(self.buffer.len())
+        Ok(bytes)
     }
 
     /// Returns the entries `[low, high)`: at most `max_bytes`, but at least one.

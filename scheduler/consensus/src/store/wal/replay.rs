@@ -1,6 +1,6 @@
 //! Reads the write-ahead log when it is opened. Every segment is read and every frame verified before any of
-//! it is used. An incomplete last frame was being written when the power failed, and was never acknowledged.
-//! Anything else that is wrong is damage, and the log is refused.
+//! it is used. A last frame that is not whole is dropped. It was either being written when the power failed, or damaged after it
+//! was acknowledged, so the log is in doubt then (`log_end`). Anything else that is wrong is damage, and the log is refused.
 
 use std::collections::VecDeque;
 
@@ -9,6 +9,7 @@ use uuid::Uuid;
 use super::file_system::StoreDirectory;
 use super::frame::{self, FrameChecksum, SEGMENT_HEADER_BYTES, SegmentHeader, frame_bytes};
 use super::frame_index::{FrameIndex, FrameLocation};
+use super::log_end::{self, END_BYTES, LogEnd, PROMISES_BYTES, SegmentRest};
 use super::segment_pool::SegmentPool;
 use super::{
     Segment, SegmentRange, SegmentSizes, Wal, corrupt, damaged, is_log_file, segment_name, segment_number,
@@ -25,7 +26,7 @@ struct Replay<'a> {
     offset: u64,
     next_sequence: u64,
     closed: bool,
-    torn: bool,
+    log_end: LogEnd,
 }
 
 impl Wal {
@@ -47,13 +48,13 @@ impl Wal {
             offset,
             next_sequence: 0,
             closed: false,
-            torn: false,
+            log_end: LogEnd::default(),
         };
         let ends: Vec<_> = segments.iter().skip(1).map(|segment| Some(segment.first_sequence)).collect();
         for (segment, end) in segments.iter_mut().zip(ends.into_iter().chain([None])) {
             replay.replay_segment(segment, end)?;
         }
-        let Replay { mut frames, offset, next_sequence, closed, torn, .. } = replay;
+        let Replay { mut frames, offset, next_sequence, closed, log_end, .. } = replay;
         let newest = segments.back().ok_or_else(|| missing(&folder, raft_group, range.newest))?;
         if next_sequence < range.first_sequence {
             return Err(damaged(newest, offset));
@@ -70,7 +71,10 @@ impl Wal {
             offset,
             next_sequence,
             closed,
-            torn,
+            torn: log_end.has_remains,
+            is_in_doubt: log_end.is_in_doubt,
+            promises: log_end.promises.unwrap_or_default().corrected_by(log_state),
+            has_written_promises: false,
             buffer: Vec::new(),
         };
         wal.check_no_newer_segment()?;
@@ -102,13 +106,13 @@ impl Wal {
     /// later crash can complete it, and files that are not needed are removed. The last whole frame is
     /// synced, because it may not be durable if only the process died.
     pub(in crate::store) fn prepare_for_writing(&mut self) -> Result<(), StoreError> {
+        // In a segment of an earlier release the remains are the only sign of a doubt, until it has its promises.
+        self.write_promises()?;
         if self.torn {
-            let (at, end) = (self.offset, self.newest().bytes);
-            tracing::info!(file = ?self.newest().file, at, "interrupted write discarded");
-            self.newest().file.write_zeros(at, end - at, || false)?;
-            self.torn = false;
+            self.newest().file.sync()?;
+            self.erase_remains()?;
         }
-        self.newest().file.sync()?;
+        self.write_end()?;
         let kept = self.range.first..=self.range.newest;
         for name in self.folder.names()? {
             if is_log_file(&name) && !segment_number(&name).is_some_and(|number| kept.contains(&number)) {
@@ -116,6 +120,17 @@ impl Wal {
             }
         }
         Ok(())
+    }
+
+    /// Overwrites the unused part of the newest segment, except for the records of `log_end`.
+    fn erase_remains(&mut self) -> Result<(), StoreError> {
+        let (mut from, mut to) = (self.offset, self.newest().bytes);
+        if log_end::has_room(from, to) {
+            from += END_BYTES as u64;
+            to -= PROMISES_BYTES as u64;
+        }
+        self.torn = false;
+        self.newest().file.write_zeros(from, to - from, || false)
     }
 }
 
@@ -170,7 +185,18 @@ fn open_segment(
         return Err(corrupt(&file, format!("it has {length} bytes instead of {}", header.bytes)));
     }
     let (bytes, checksum, first_sequence) = (length, FrameChecksum::of(&header), header.first_sequence);
-    Ok((Segment { number, file, bytes, checksum, first_sequence, index_max: 0 }, header))
+    Ok((
+        Segment {
+            number,
+            file,
+            bytes,
+            checksum,
+            first_sequence,
+            index_max: 0,
+            has_end_mark: header.has_end_mark,
+        },
+        header,
+    ))
 }
 
 fn missing(folder: &StoreDirectory, raft_group: Uuid, number: u64) -> StoreError {
@@ -201,7 +227,16 @@ impl Replay<'_> {
         if damage {
             return Err(damaged(segment, self.offset));
         }
-        self.torn = !self.closed && rest.iter().any(|byte| *byte != 0);
+        if end.is_none() {
+            let rest = SegmentRest {
+                bytes: rest,
+                checksum: &segment.checksum,
+                next_sequence: self.next_sequence,
+                is_closed: self.closed,
+                has_end_mark: segment.has_end_mark,
+            };
+            self.log_end = rest.examine();
+        }
         Ok(())
     }
 
