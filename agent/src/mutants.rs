@@ -21,6 +21,10 @@ pub enum Mutant {
     ServeCrashLoop,
     /// The task of a run counts as failed when its machine is back after a loss of power.
     RebootFailsRun,
+    /// An agent does not compare where it runs with where it ran before.
+    IgnoreLocation,
+    /// An agent forgets that it has met its original.
+    ForgetOriginal,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

@@ -14,8 +14,8 @@ use futures_util::{Sink, SinkExt, StreamExt};
 use identity::NodeStream;
 use spec::app::JsonApp;
 use spec::wire::{
-    AgentMessage, FRAME_BYTES_MAX, LEADER_HEARTBEAT_MILLIS, MAGIC, MasterMessage, SESSION_TIMEOUT_MILLIS,
-    VERSION,
+    AgentMessage, FRAME_BYTES_MAX, Hello, LEADER_HEARTBEAT_MILLIS, MAGIC, MasterMessage,
+    SESSION_TIMEOUT_MILLIS, VERSION,
 };
 use system::clock;
 use tokio::sync::mpsc::{self, OwnedPermit};
@@ -205,6 +205,19 @@ pub(super) async fn find_leader_at(
             _ => return Err(MasterConnectionError::Closed),
         }
     }
+}
+
+/// Sends one master a hello, and waits for its first answer.
+pub(super) async fn greet(
+    shared: &ProcessContext,
+    master: SocketAddr,
+    hello: Hello,
+    limit: Duration,
+) -> Result<(), MasterConnectionError> {
+    let mut frames = connect(shared, master, limit).await?;
+    send(&mut frames, [Some(AgentMessage::Hello(Box::new(hello))), None]).await?;
+    let answer = timeout(limit, frames.next()).await.map_err(|_| MasterConnectionError::Silent(limit))?;
+    answer.transpose().map(drop)
 }
 
 /// Connects to one master within `limit`. The protocol's magic bytes are sent together with the first message: an HTTP server

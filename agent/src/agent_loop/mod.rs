@@ -3,6 +3,7 @@
 
 mod agent_calls;
 mod checkpoints;
+mod copied_directory;
 mod disk_limits;
 mod effects;
 mod exec;
@@ -41,7 +42,7 @@ use base::time::Timestamp;
 use spec::app::devices::{Device, GPU, is_node};
 use spec::primitives::resources::Resources;
 use spec::task::runtime::RuntimeKind;
-use spec::wire::{AgentInfo, AgentMessage, MachineConditions, Usage};
+use spec::wire::{AgentInfo, AgentMessage, CopyPurpose, MachineConditions, Usage};
 use system::clock::{self, JumpDetector};
 use system::open_files;
 use tokio::sync::mpsc::{self, OwnedPermit};
@@ -127,6 +128,26 @@ pub enum AgentError {
         /// The agent's data directory.
         dir: PathBuf,
     },
+    /// The data directory is a copy, and nobody has said what for.
+    #[error(
+        "the data directory is a copy of that of the agent {original}, so this agent does not start. To add this machine as a \
+         new one, run `{}`. If the directory was moved here, and the original stays off, run `{}` instead. Then start the \
+         agent again",
+        CopyPurpose::NewAgent.command(.dir),
+        CopyPurpose::SameAgent.command(.dir)
+    )]
+    Copy {
+        /// Host name of the original.
+        original: String,
+        /// The agent's data directory.
+        dir: String,
+    },
+    /// A copy is to become a new agent, and has the settings of its original.
+    #[error("this copy has the address or the name of its original: give it its own --ip and --hostname")]
+    CopyWithSameAddress,
+    /// A person has given both answers about a copy.
+    #[error("{0} has both identity.new and identity.keep: delete the one that does not apply")]
+    CopyForBoth(PathBuf),
     /// Some tasks could not be removed.
     #[error(
         "not every task in {0} could be ended; is Docker running, and are the rights the same as before?"
@@ -142,7 +163,7 @@ pub async fn run(mut options: AgentOptions, shutdown: CancellationToken) -> Resu
     if is_real {
         open_files::raise_limit();
     }
-    let (disk, mut identity) = open(&options.data_dir, is_real).await?;
+    let (disk, mut identity) = copied_directory::open_unless_copy(&options, is_real).await?;
     crate::runtimes::shim::watchdog::thaw_leftovers(disk.root());
     disk.volumes().clear_scratch();
     if options.ingress == IngressChoice::Off {
@@ -195,7 +216,11 @@ async fn run_with(
         let (mut agent, events) =
             AgentLoop::start(options.clone(), disk.clone(), identity, registry.clone(), shared, shutdown)
                 .await?;
-        agent.run_loop(events).await
+        let ended = agent.run_loop(events).await;
+        if agent.leader.identity().has_met_original {
+            return Err(copied_directory::on_original_met(&options, &disk, agent.leader.identity()).await);
+        }
+        ended
     };
     if options.kill_tasks_on_exit {
         ingress_supervisor::stop(disk.root()).await;

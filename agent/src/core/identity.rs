@@ -6,7 +6,8 @@ use base::ids::AgentId;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::AgentCheckpoint;
+use super::{AgentCheckpoint, Location};
+use crate::mutants::{self, Mutant};
 
 /// The identity of the agent and its own checkpoint. Changes are durable before the agent acts on them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,12 +47,30 @@ pub struct AgentIdentity {
     /// since. Docker that is missing is a fault there.
     #[serde(default)]
     pub has_docker: bool,
+    /// Where the agent ran when a leader last accepted it.
+    #[serde(default)]
+    pub home: Option<Location>,
+    /// Where it runs now. That becomes its home when a leader accepts it.
+    #[serde(skip)]
+    pub location: Option<Location>,
+    /// Whether a leader has refused the agent at its start, because another one with its id was connected.
+    #[serde(default)]
+    pub has_met_original: bool,
 }
 
 impl AgentIdentity {
     /// The identity of an agent that has never joined a cluster.
     pub(crate) fn new(data_dir_id: Uuid) -> Self {
         Self { data_dir_id, ..Self::default() }
+    }
+
+    /// Whether the data directory is a copy, whose id and tasks may be in use elsewhere. See [`Location`].
+    pub fn is_copy(&self) -> bool {
+        let is_away = match (&self.location, &self.home) {
+            (Some(location), Some(home)) => location.is_away_from(home),
+            _ => false,
+        };
+        self.has_met_original || (is_away && !mutants::is_enabled(Mutant::IgnoreLocation))
     }
 
     /// Notes the id of the machine's present start. Returns whether the agent last ran during an earlier one.

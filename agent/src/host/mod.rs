@@ -4,6 +4,7 @@ pub(crate) mod architecture;
 pub mod conditions;
 pub mod devices;
 pub(crate) mod disk_error;
+pub(crate) mod fingerprint;
 pub(crate) mod free_space;
 pub(crate) mod interface;
 pub(crate) mod listeners;

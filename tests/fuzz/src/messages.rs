@@ -55,6 +55,7 @@ pub(crate) fn agent_examples() -> Vec<Vec<u8>> {
         tasks: vec![report.clone()],
         raft_group: Some(Uuid::from_u128(8)),
         conditions: Default::default(),
+        copied_dir: None,
     };
     let usage = Usage { at: state.now, tasks: vec![(task.clone(), Default::default())], ..Usage::default() };
     let messages = [

@@ -8,7 +8,7 @@
 //! `event_bus` holds what they share. The simulator never makes a decision of the product: it calls the same
 //! pure functions in the same order as the product's async code.
 //!
-//! Each seed runs the cluster twice: with clients that stress the scheduler, and with `workloads` that own data.
+//! Each seed runs the cluster three times: with clients that stress the scheduler, with damaged logs and a cloned machine, and with `workloads` that own data.
 
 pub mod agent;
 mod backup_histories;
@@ -77,11 +77,17 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
     // A mutant has to be found by the checks that are meant for it.
     let needs_workloads = mutant.map(mutants::needs_workloads);
     let result = catch_unwind(AssertUnwindSafe(|| {
+        if mutant.is_some_and(mutants::needs_mishaps) {
+            return workloads::mishaps::run(&mut cluster);
+        }
         if needs_workloads != Some(true) {
             match run_histories(seed) {
                 Ok(()) => cluster.run(),
                 Err((invariant, text)) => cluster.bus.checks.fail(0, invariant, text),
             }
+        }
+        if mutant.is_none() && cluster.bus.checks.failure().is_none() {
+            workloads::mishaps::run(&mut cluster);
         }
         if needs_workloads != Some(false) && cluster.bus.checks.failure().is_none() {
             cluster.begin_anew(SimPlan::for_workloads(seed));

@@ -39,6 +39,8 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::DropWantedCheck), 60),
     (SimMutant::Master(MasterMutant::BatchAppend), 30),
     (SimMutant::Master(MasterMutant::CommitUnseen), 60),
+    (SimMutant::Master(MasterMutant::TrustDamagedLog), 10),
+    (SimMutant::Master(MasterMutant::DoubtForever), 10),
     (SimMutant::Master(MasterMutant::CommitAlone), 60),
     (SimMutant::Master(MasterMutant::SwapEntries), 60),
     (SimMutant::Master(MasterMutant::StaleReads), 60),
@@ -139,7 +141,18 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Agent(AgentMutant::DeleteUnclaimed), 5),
     (SimMutant::Agent(AgentMutant::ServeCrashLoop), 120),
     (SimMutant::Agent(AgentMutant::RebootFailsRun), 40),
+    (SimMutant::Agent(AgentMutant::IgnoreLocation), 5),
+    (SimMutant::Agent(AgentMutant::ForgetOriginal), 10),
 ];
+
+/// Whether only the damaged logs and the cloned machine catch a mutant.
+pub(crate) fn needs_mishaps(mutant: SimMutant) -> bool {
+    matches!(
+        mutant,
+        SimMutant::Master(MasterMutant::TrustDamagedLog | MasterMutant::DoubtForever)
+            | SimMutant::Agent(AgentMutant::IgnoreLocation | AgentMutant::ForgetOriginal)
+    )
+}
 
 /// Whether the workloads catch a mutant, or else the clients and the histories.
 pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {

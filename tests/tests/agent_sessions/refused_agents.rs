@@ -129,10 +129,10 @@ async fn of_two_agents_with_one_id_the_second_is_refused() {
             TestAgent::try_join(&master, again.clone()).await.err().expect("the second agent is refused"),
         );
     }
-    let Some(Some(MasterMessage::Refused { reason })) = replies.pop() else {
+    let Some(Some(MasterMessage::IdInUse { reason })) = replies.pop() else {
         panic!("the second agent gets no reason")
     };
-    assert!(reason.contains("data directory copied"), "{reason}");
+    assert!(reason.contains("data directory was copied"), "{reason}");
     assert_eq!(replies, [None, None, None]);
     // The first agent disappears without closing its connection. The second one may take over as soon as the
     // first misses its heartbeats.

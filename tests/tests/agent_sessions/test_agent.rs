@@ -103,6 +103,7 @@ pub fn hello() -> Hello {
         tasks: Vec::new(),
         raft_group: None,
         conditions: Default::default(),
+        copied_dir: None,
     }
 }
 

@@ -4,7 +4,9 @@
 mod agent_killed;
 mod agents_away;
 mod clock;
+mod cloned_agents;
 mod damaged_logs;
+mod damaged_masters;
 mod disk;
 mod docker_engine;
 mod docker_relay;

@@ -481,6 +481,7 @@ pub fn agent_opening() -> anyhow::Result<Vec<u8>> {
         tasks: Vec::new(),
         raft_group: None,
         conditions: Default::default(),
+        copied_dir: None,
     };
     Ok([AGENT, &frame(&AgentMessage::Hello(Box::new(hello)).encode(protocol)?)].concat())
 }

@@ -193,8 +193,12 @@ impl LeaderSession {
         self.apply_waiting(core, now)
     }
 
-    /// Connects to the next master, or stops the agent if every master refuses it and none has accepted it before.
+    /// Connects to the next master, or stops the agent if every master refuses it and none has accepted it before. A copy stops
+    /// at once, since its original may be away at the next attempt.
     pub fn connect(&mut self) -> Effect {
+        if self.identity.has_met_original {
+            return Effect::Stop("another agent with this id is connected".to_owned());
+        }
         if !self.was_accepted
             && let Some(reason) = self.discovery.refused_by_all()
         {
@@ -239,6 +243,7 @@ impl LeaderSession {
             tasks,
             raft_group: self.identity.raft_group,
             conditions: self.conditions.clone(),
+            copied_dir: None,
         };
         // A registration that is too large for a frame omits the bodies of readiness responses.
         let size = postcard::experimental::serialized_size(&hello).unwrap_or(usize::MAX);
@@ -259,6 +264,12 @@ impl LeaderSession {
         match (&self.stage, message) {
             (SessionStage::Opening, MasterMessage::Welcome(welcome)) => self.on_welcome(welcome, now),
             (SessionStage::Opening, MasterMessage::Refused { reason }) => {
+                self.refuse(format!("the leader refused this agent: {reason}"))
+            }
+            (SessionStage::Opening, MasterMessage::IdInUse { reason }) => {
+                if !self.was_accepted && !mutants::is_enabled(Mutant::ForgetOriginal) {
+                    self.identity.has_met_original = true;
+                }
                 self.refuse(format!("the leader refused this agent: {reason}"))
             }
             (SessionStage::Opening, MasterMessage::NotLeader { leader, term }) => {
@@ -303,6 +314,7 @@ impl LeaderSession {
         }
         self.identity.agent_id = Some(welcome.agent_id);
         self.identity.cluster_id = Some(welcome.cluster_id);
+        self.identity.home.clone_from(&self.identity.location);
         self.identity.dns = Some((welcome.dns, welcome.dns_domain));
         let (term, raft_group) = (welcome.fence.term, welcome.raft_group);
         self.stage = SessionStage::Open { term, raft_group, since: now, usage: SentUsage::default() };

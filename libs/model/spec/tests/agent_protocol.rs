@@ -112,6 +112,7 @@ fn hello(protocol: u16) -> Hello {
         tasks: vec![report(TaskState::Running)],
         raft_group: None,
         conditions: Default::default(),
+        copied_dir: None,
     }
 }
 

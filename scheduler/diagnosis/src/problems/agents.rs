@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use base::time::Timestamp;
 use spec::primitives::resources::Resources;
 use spec::wire::MachineConditions;
-use state::agent_condition::ObservedConditions;
+use state::agent_condition::{AgentCopy, ObservedConditions};
 use state::{Agent, MachineWork, Presence, Scheduling, State};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
-use crate::reasons::{Advice, NamedAgent, ProblemReason, SuggestedCommand, replace_command};
+use crate::reasons::{Advice, CopyOfAgent, NamedAgent, ProblemReason, SuggestedCommand, replace_command};
 use crate::waits::awaits_silent_agent;
 
 const REBOOT: &str = "a reboot";
@@ -32,8 +32,32 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             false if problem.cause == ProblemCause::Scheduling => with_silent_agent(problem, view, agent),
             false => with_last_shortage(problem, agents, agent),
         });
-        found.map(move |problem| with_replacement(problem, state, agent))
+        found.map(move |problem| with_replacement(problem, state, agent)).chain(copies(agent, agents))
     })
+}
+
+/// Returns a problem for each machine with a copy of the agent's data directory.
+fn copies(agent: &Agent, agents: &ObservedConditions) -> Vec<Problem> {
+    let Some(condition) = agents.of_agents().get(&agent.id) else { return Vec::new() };
+    let host = &agent.info.hostname;
+    let is_original_away = agent.presence == Presence::Lost || condition.silent_since.is_some();
+    let problem = |copy: &AgentCopy| {
+        let copy =
+            CopyOfAgent { copy: copy.clone(), has_same_name: copy.hostname == *host, is_original_away };
+        let reason = ProblemReason::AgentCopied(copy.into());
+        Problem {
+            host: Some(host.clone()),
+            agent: agent.id.to_string(),
+            ..Problem::new(
+                Severity::Warning,
+                ProblemKind::Agent,
+                host.clone(),
+                ProblemCause::AgentCopied,
+                reason,
+            )
+        }
+    };
+    condition.copies.iter().map(problem).collect()
 }
 
 fn agent_problems(

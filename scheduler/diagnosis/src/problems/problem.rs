@@ -72,6 +72,8 @@ pub enum ProblemCause {
     AgentSilent,
     /// An agent was declared lost.
     AgentLost,
+    /// Another machine has a copy of an agent's data directory.
+    AgentCopied,
     /// Docker does not work on a machine.
     Docker,
     /// A disk of a machine is nearly full or slow, or that of a master nearly full.
@@ -177,6 +179,7 @@ impl ProblemCause {
             Self::AgentsAwaited => "the leader waits for agents",
             Self::AgentSilent => "agent does not answer",
             Self::AgentLost => "agent is lost",
+            Self::AgentCopied => "another machine has a copy of the agent",
             Self::Docker => "Docker does not work",
             Self::Disk => "disk is nearly full or slow",
             Self::SilentDisk => "disk cannot be written",

@@ -4,6 +4,7 @@
 #![allow(missing_docs)]
 
 mod advice;
+mod agent_copy;
 mod command;
 mod mirror;
 mod problem;
@@ -13,6 +14,7 @@ mod wait;
 use std::fmt::Display;
 
 pub use advice::{Advice, CancelAdvice};
+pub use agent_copy::CopyOfAgent;
 pub(crate) use command::replace_command;
 pub use command::{NamedAgent, SuggestedCommand};
 pub use mirror::{ExpectedBack, MirrorProblem, Recovery};

@@ -70,6 +70,8 @@ pub enum ProblemReason {
 
     #[error("the leader rejects a connection with its id: {0}")]
     AgentRefused(String),
+    #[error("{0}")]
+    AgentCopied(Box<super::CopyOfAgent>),
     #[error("it has not responded for {0} s; to do: check the machine and its network")]
     AgentSilent(u64),
     #[error("it is gone; `{0}` forgets it")]

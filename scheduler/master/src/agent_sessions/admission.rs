@@ -218,6 +218,7 @@ mod tests {
             tasks,
             raft_group,
             conditions: Default::default(),
+            copied_dir: None,
         };
         change(&mut hello);
         admission_error(&hello, CLUSTER, Some(GROUP), HERE)
@@ -287,6 +288,7 @@ mod tests {
             tasks,
             raft_group,
             conditions: Default::default(),
+            copied_dir: None,
         }
     }
 

@@ -21,7 +21,7 @@ use super::registry::Registration;
 use super::session::{AgentSession, MasterView, SessionEnd, SessionRequest};
 use super::task_streams::TaskStreams;
 use super::wire::{self, AgentFrame, AgentReader, AgentWriter, HANDSHAKE_TIMEOUT};
-use super::{AgentServer, rights};
+use super::{AgentServer, copies, rights};
 use crate::context::caller::CertifiedKey;
 use crate::context::{CommandError, MasterContext};
 use crate::transport::handshake::HandshakePermit;
@@ -67,9 +67,15 @@ pub(super) async fn run(
     };
     match ended {
         Ok(()) => debug!(%peer, "agent session closed"),
-        Err(ConnectionError::Ended(SessionEnd::Refused(reason))) => warn!(%peer, reason, "agent refused"),
+        Err(ConnectionError::Ended(SessionEnd::Refused(reason) | SessionEnd::IdInUse(reason))) => {
+            warn!(%peer, reason, "agent refused")
+        }
         Err(ConnectionError::Ended(reason @ (SessionEnd::DuplicateAgent(_) | SessionEnd::Overloaded))) => {
             warn!(%peer, %reason, "agent session ended");
+        }
+        // Its service starts it every second, and `status` reports it.
+        Err(ConnectionError::Ended(SessionEnd::KnownCopy)) => {
+            debug!(%peer, "a copy of an agent has made itself known")
         }
         // These are expected: any program can connect and send nothing or invalid data, and all sessions end
         // when another master leads.
@@ -106,7 +112,7 @@ async fn serve(
     if server.cluster.has_new_ca_since(certified) {
         return Err(SessionEnd::AuthorityReplaced.into());
     }
-    let (mut is_new, mut known_id) = (false, None);
+    let (mut is_new, mut known_id, mut as_copy) = (false, None, None);
     if let AgentMessage::Hello(hello) = &mut first {
         wire::set_protocol(hello.protocol, &mut reader, &mut writer);
         // Only its certificate says which key an agent has.
@@ -116,6 +122,7 @@ async fn serve(
             hello.agent_id = server.registry.take_unconfirmed(&hello.info);
         }
         known_id = hello.agent_id.clone();
+        as_copy = Some(Box::new(copies::describe(hello, peer.ip())));
     }
     // Nothing more is read before the agent is admitted.
     if key.is_none() {
@@ -143,6 +150,11 @@ async fn serve(
     });
     if let Some((term, agent)) = unconfirmed {
         server.registry.keep_unconfirmed(term, agent);
+    }
+    if let Err(ConnectionError::Ended(SessionEnd::KnownCopy | SessionEnd::IdInUse(_))) = &served
+        && let (Some(original), Some(copy)) = (&known_id, as_copy)
+    {
+        server.registry.keep_copy(original.clone(), *copy);
     }
     if let Err(ConnectionError::Ended(SessionEnd::Refused(reason))) = &served
         && let Some(agent) = known_id
@@ -313,6 +325,8 @@ impl Connection {
                 let state = cluster.state();
                 let host = state.agents.get(&agent).map_or("", |agent| &agent.info.hostname);
                 info!(%agent, host, "agent connected");
+                let peer = self.session().peer();
+                server.registry.forget_copies(&agent, host, peer.ip());
                 if let Some(former) = former {
                     info!(%agent, %former, "forgotten agent registered again with a new id");
                 }

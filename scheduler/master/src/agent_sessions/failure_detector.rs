@@ -155,6 +155,8 @@ pub struct ObservedSessions {
     pub machines: BTreeMap<AgentId, Arc<MachineConditions>>,
     /// Why this leader has refused agents that have no session. They may be declared lost already.
     pub refusals: BTreeMap<AgentId, String>,
+    /// The machines that have lately connected with a copy of an agent's data directory.
+    pub copies: BTreeMap<AgentId, Vec<state::agent_condition::AgentCopy>>,
     /// The sessions that have ended since the last check, with the time since [`AgentSession::renewed_until`].
     pub ended: BTreeMap<AgentId, Duration>,
 }
@@ -315,7 +317,8 @@ impl FailureDetector {
         };
         let disconnected = self.disconnected_since.keys().filter(|agent| is_disconnected(agent));
         let others = self.silent_since.keys().chain(self.reported.keys()).chain(sessions.refusals.keys());
-        let agents: BTreeSet<&AgentId> = disconnected.chain(others).cold_collect();
+        let agents: BTreeSet<&AgentId> =
+            disconnected.chain(others).chain(sessions.copies.keys()).cold_collect();
         let condition = |agent: &AgentId| AgentCondition {
             silent_since: self.silent_since.get(agent).copied(),
             is_disconnected: is_disconnected(agent),
@@ -324,6 +327,7 @@ impl FailureDetector {
             machine: sessions.machines.get(agent).map(|machine| (**machine).clone()).unwrap_or_default(),
             last_machine: self.reported.get(agent).filter(|_| !sessions.connected.contains(agent)).cloned(),
             refusal: sessions.refusals.get(agent).cloned(),
+            copies: sessions.copies.get(agent).cloned().unwrap_or_default(),
         };
         agents.into_iter().map(|agent| (agent.clone(), Arc::new(condition(agent)))).collect()
     }

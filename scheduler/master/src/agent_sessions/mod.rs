@@ -6,6 +6,7 @@
 //! `assignments` computes what should run on it, `rights` what its tasks may do, and `master_addresses` what it learns
 //! about the masters.
 //!
+//! `copies` remembers machines with a copy of an agent's data directory.
 //! `registry` holds all sessions, `log_shares` proposes their commands, and `dispatch` notifies them of applied entries and of
 //! the time.
 //! `failure_detector` proposes to declare agents lost that have had no session for too long, and `leases` to replace
@@ -18,6 +19,7 @@ pub mod admission;
 pub mod assignments;
 mod bursts;
 mod connection;
+mod copies;
 mod dispatch;
 pub mod failure_detector;
 mod feed_driver;

@@ -1,16 +1,19 @@
 //! The open connections of agents, and which of them is the current session of each agent.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use base::ids::{AgentId, KeyId};
 use spec::wire::{AgentInfo, StreamError};
+use state::agent_condition::AgentCopy;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
 
 use super::connection::Connection;
+use super::copies::KnownCopies;
 use super::failure_detector::ObservedSessions;
 use super::session::SessionEnd;
 use super::{reports, task_streams};
@@ -42,6 +45,7 @@ struct Sessions {
     unconfirmed: VecDeque<(u64, AgentId)>,
     /// Why agents were refused that have had no session since, with the term of the leader.
     refusals: BTreeMap<AgentId, (u64, String)>,
+    copies: KnownCopies,
     /// When agents were last heard in the sessions that have ended since the failure detector has looked.
     ended: BTreeMap<AgentId, Instant>,
     /// See [`MasterContext::placement_holds`]. The keys are those of `by_number`.
@@ -91,6 +95,19 @@ impl SessionRegistry {
         }
     }
 
+    /// Remembers a copy of an agent of this cluster.
+    pub(super) fn keep_copy(&self, original: AgentId, copy: AgentCopy) {
+        if self.cluster.state().agents.contains_key(&original) {
+            self.lock().copies.add(original, copy, Instant::now());
+            self.changed.notify_one();
+        }
+    }
+
+    /// See [`KnownCopies::on_connected`].
+    pub(super) fn forget_copies(&self, agent: &AgentId, hostname: &str, peer: IpAddr) {
+        self.lock().copies.on_connected(agent, hostname, peer);
+    }
+
     /// Returns the id of an agent that connects without its id, if it has just registered: it was killed before it had saved the
     /// id. The agent is recognised by its description. Otherwise it would be listed twice until a person removes the first entry.
     pub(super) fn take_unconfirmed(&self, info: &AgentInfo) -> Option<AgentId> {
@@ -107,7 +124,7 @@ impl SessionRegistry {
     pub(super) fn observe(&self, now: Instant, term: u64) -> ObservedSessions {
         let state = self.cluster.state();
         let mut sessions = self.lock();
-        let Sessions { by_agent, connected, refusals, ended, .. } = &mut *sessions;
+        let Sessions { by_agent, connected, refusals, copies, ended, .. } = &mut *sessions;
         let connected = connected.get_or_insert_with(|| Arc::new(by_agent.keys().cloned().collect())).clone();
         refusals.retain(|agent, (of_term, _)| {
             *of_term == term && !by_agent.contains_key(agent) && state.agents.contains_key(agent)
@@ -115,7 +132,9 @@ impl SessionRegistry {
         let refusals = refusals.iter().map(|(agent, (_, reason))| (agent.clone(), reason.clone())).collect();
         let ended =
             std::mem::take(ended).into_iter().map(|(agent, at)| (agent, now.duration_since(at))).collect();
-        let mut observed = ObservedSessions { connected, refusals, ended, ..ObservedSessions::default() };
+        let copies = copies.current(now);
+        let mut observed =
+            ObservedSessions { connected, refusals, copies, ended, ..ObservedSessions::default() };
         for (agent, (_, connection)) in by_agent {
             let is_of_term = connection.update(|session| {
                 observed.add(agent, session, now);

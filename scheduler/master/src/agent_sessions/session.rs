@@ -21,7 +21,7 @@ use spec::task::volumes::VolumeKey;
 use spec::wire::{
     AGENT_HEARTBEAT_MILLIS, AgentMessage, Assignments, Fence, Hello, LEADER_HEARTBEAT_MILLIS,
     MachineConditions, MasterMessage, RENEWALS_SINCE, SESSION_TIMEOUT_MILLIS, TaskReport, VERSION_0_3,
-    Welcome,
+    VERSION_0_7, Welcome,
 };
 use state::{Command, FeatureLevel, MasterInfo, Outcome, Presence, RefusalReason, State};
 use uuid::Uuid;
@@ -115,6 +115,10 @@ pub enum SessionEnd {
     Refused(String),
     #[error("the agent is also connected from {0}; it can reconnect when that session has ended")]
     DuplicateAgent(SocketAddr),
+    #[error("{0}")]
+    IdInUse(String),
+    #[error("the agent's data directory is a copy")]
+    KnownCopy,
     #[error("the state rejected the agent's reports: {0}")]
     ReportRejected(RefusalReason),
     #[error("the agent was declared lost while it reconnected")]
@@ -286,6 +290,10 @@ impl AgentSession {
                 return self.redirect(SessionEnd::Deposed { obeyed, term }, master);
             }
         }
+        if hello.copied_dir.is_some() {
+            let reason = SessionEnd::KnownCopy.to_string();
+            return self.close(SessionEnd::KnownCopy, Some(MasterMessage::Refused { reason }));
+        }
         let until = now + EARLIER_SESSION_WAIT;
         let await_earlier =
             hello.agent_id.clone().map(|agent| SessionRequest::AwaitEarlierSession { agent, until });
@@ -324,6 +332,11 @@ impl AgentSession {
         if let SessionStage::Ended(reason) = &self.stage { Some(reason) } else { None }
     }
 
+    /// Returns the address from which the agent has connected.
+    pub fn peer(&self) -> SocketAddr {
+        self.peer
+    }
+
     /// Returns the agent's id, once it has one.
     pub fn agent(&self) -> Option<&AgentId> {
         self.agent.as_ref()
@@ -350,7 +363,14 @@ impl AgentSession {
         match result {
             _ if self.ended().is_some() => {}
             Ok(()) => self.request = Some(SessionRequest::ConfirmLeadership),
-            Err(SessionEnd::Refused(reason)) => self.refuse(reason),
+            Err(SessionEnd::IdInUse(reason)) => {
+                let last = if self.protocol > VERSION_0_7 {
+                    MasterMessage::IdInUse { reason: reason.clone() }
+                } else {
+                    MasterMessage::Refused { reason: reason.clone() }
+                };
+                self.close(SessionEnd::IdInUse(reason), Some(last));
+            }
             Err(reason) => self.end(reason),
         }
     }
@@ -674,9 +694,9 @@ impl AgentSession {
             return Err(SessionEnd::DuplicateAgent(self.peer));
         }
         let agent = self.agent.as_ref().map_or("", AgentId::as_str);
-        Err(SessionEnd::Refused(format!(
-            "agent {agent} is connected from {} already: was its data directory copied? Start this one with an empty \
-             --data-dir",
+        Err(SessionEnd::IdInUse(format!(
+            "agent {agent} is connected from {} already, so its data directory was copied. Stop the agent of the copy, \
+             and leave the directory of the original as it is",
             self.peer
         )))
     }

@@ -1,5 +1,6 @@
 //! The condition of one agent, and why it keeps new tasks away.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,22 @@ pub struct AgentCondition {
     /// Why the leader has refused the last attempt of the agent to connect, if it has.
     #[serde(default)]
     pub refusal: Option<String>,
+    /// The machines that have lately connected with a copy of the agent's data directory. They keep no tasks away from the agent.
+    #[serde(default)]
+    pub copies: Vec<AgentCopy>,
+}
+
+/// A machine with a copy of an agent's data directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentCopy {
+    /// The host name in its settings, which may be that of the original.
+    pub hostname: String,
+    /// The address in its settings, likewise.
+    pub ip: IpAddr,
+    /// The address from which it has connected.
+    pub peer: IpAddr,
+    /// The path of the directory; `None` if its agent has not said it.
+    pub dir: Option<String>,
 }
 
 impl AgentCondition {

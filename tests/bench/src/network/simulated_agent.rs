@@ -137,6 +137,7 @@ fn hello(number: u16) -> AgentMessage {
         tasks: Vec::new(),
         raft_group: None,
         conditions: Default::default(),
+        copied_dir: None,
     };
     AgentMessage::Hello(Box::new(hello))
 }

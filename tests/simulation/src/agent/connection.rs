@@ -68,7 +68,9 @@ impl AgentMachine {
     /// Closes the connection to a master, if there is one.
     pub(super) fn disconnect(&mut self, master: SocketAddr, reason: &DisconnectReason, bus: &mut EventBus) {
         bus.record(self.place(), format_args!("disconnects from m{}: {reason}", master_at(master)));
-        if let DisconnectReason::Refused(reason) = reason {
+        if let DisconnectReason::Refused(reason) = reason
+            && !self.is_clone
+        {
             bus.checks.refused_agent(bus.now, reason);
         }
         if let Some(connection) = self.process.as_mut().and_then(|process| process.connection.take()) {

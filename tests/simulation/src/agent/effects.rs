@@ -82,6 +82,7 @@ impl AgentMachine {
             Effect::Connect(attempt) => self.connect(attempt, bus),
             Effect::Disconnect { master, reason } => self.disconnect(master, &reason, bus),
             Effect::FindLeader(masters) => self.find_leader(&masters, bus),
+            Effect::Stop(_) if self.is_clone => self.exit_as_copy(),
             Effect::Stop(reason) => bus.checks.refused_agent(bus.now, &reason),
         }
     }

@@ -2,6 +2,7 @@
 //! the process are made by the product (`agent::core`, `agent::core::leader::session`,
 //! `agent::core::leader::heartbeat`).
 
+mod clones;
 mod connection;
 mod containers;
 pub(crate) mod copies;
@@ -15,7 +16,7 @@ use agent::core::checks::CheckKey;
 use agent::core::leader::discovery::ConnectAttempt;
 use agent::core::leader::last_contact::LeaderContact;
 use agent::core::leader::session::LeaderSession;
-use agent::core::{Core, Effect, MeasuredMemory, TaskCheckpoint};
+use agent::core::{Core, Effect, Location, MeasuredMemory, TaskCheckpoint};
 use base::ids::{AgentId, KeyId, TaskId};
 use base::time::Timestamp;
 use spec::app::devices::Device;
@@ -30,6 +31,7 @@ use crate::client::{DEVICE_KIND, FIXED_PORTS, ROLE};
 use crate::event_bus::{EventBus, SimEvent, StartNumber};
 use crate::network::{Endpoint, Frame};
 use crate::queue::Millis;
+pub use clones::CloneKind;
 use connection::SimConnection;
 pub use connection::address;
 pub use containers::{ContainerState, ENDLESS, INIT, SimContainer};
@@ -109,6 +111,9 @@ pub struct AgentMachine {
     /// Number of the machine.
     pub number: usize,
     info: AgentInfo,
+    location: Location,
+    /// Whether its disk is a copy of that of another machine, so that leaders may refuse it.
+    is_clone: bool,
     masters: Vec<SocketAddr>,
     /// Whether the machine has power.
     pub on: bool,
@@ -205,6 +210,8 @@ impl AgentMachine {
         };
         Self {
             number,
+            location: clones::location_of(&info),
+            is_clone: false,
             info,
             masters: Vec::new(),
             on: false,
@@ -412,6 +419,10 @@ impl AgentMachine {
     pub fn start(&mut self, masters: &[u64], bus: &mut EventBus) {
         if !self.on || self.process.is_some() {
             return;
+        }
+        self.disk.identity.location = Some(self.location.clone());
+        if self.disk.identity.is_copy() {
+            return bus.record(self.place(), format_args!("agent does not start: its directory is a copy"));
         }
         if self.disk.identity.masters.is_empty() {
             self.masters = masters.iter().copied().map(address).collect();

@@ -10,6 +10,7 @@ mod data;
 mod experiments;
 mod machines;
 mod members;
+pub(crate) mod mishaps;
 mod pipeline;
 mod project;
 mod releases;
@@ -60,17 +61,7 @@ trait Workload {
 
 /// Runs the workloads of its seed on a cluster without clients.
 pub(crate) fn run(cluster: &mut SimCluster) {
-    let rng = fastrand::Rng::with_seed(cluster.seed ^ 0xda7a);
-    let mut world = World {
-        cluster,
-        rng,
-        leaders: BTreeMap::new(),
-        data: Data::default(),
-        tick_at: 0,
-        term: 0,
-        has_sites: false,
-    };
-    if let Err((invariant, text)) = world.run_all() {
+    if let Err((invariant, text)) = World::new(cluster).run_all() {
         cluster.bus.checks.fail(cluster.bus.now, invariant, text);
     }
     cluster.run();
@@ -90,7 +81,20 @@ struct World<'a> {
     has_sites: bool,
 }
 
-impl World<'_> {
+impl<'a> World<'a> {
+    fn new(cluster: &'a mut SimCluster) -> Self {
+        let rng = fastrand::Rng::with_seed(cluster.seed ^ 0xda7a);
+        Self {
+            cluster,
+            rng,
+            leaders: BTreeMap::new(),
+            data: Data::default(),
+            tick_at: 0,
+            term: 0,
+            has_sites: false,
+        }
+    }
+
     fn run_all(&mut self) -> Checked {
         let machines = self.cluster.machines.len();
         self.expect(30_000, "I13", "the agents have joined", |world| world.state().agents.len() == machines)?;

@@ -62,12 +62,16 @@ impl AgentMessage {
 
 impl Hello {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), Error> {
-        let Self { protocol, agent_id, cluster_id, fence, info, tasks, raft_group, conditions } = self;
+        let Self { protocol, agent_id, cluster_id, fence, info, tasks, raft_group, conditions, copied_dir } =
+            self;
         put(&(HELLO, protocol, agent_id, cluster_id, fence, FOR_OLD_MASTERS), out)?;
         put_record(info, out)?;
         put_records(tasks, out)?;
         put(raft_group, out)?;
-        if *conditions == MachineConditions::default() { Ok(()) } else { put_record(conditions, out) }
+        if *conditions != MachineConditions::default() || copied_dir.is_some() {
+            put_record(conditions, out)?;
+        }
+        if copied_dir.is_some() { put(copied_dir, out) } else { Ok(()) }
     }
 
     fn take(mut rest: &[u8]) -> Result<Self, Error> {
@@ -81,7 +85,8 @@ impl Hello {
         } else {
             take_record(&mut rest, UnknownFields::Ignore)?
         };
-        Ok(Self { protocol, agent_id, cluster_id, fence, info, tasks, raft_group, conditions })
+        let copied_dir = if rest.is_empty() { None } else { take(&mut rest)? };
+        Ok(Self { protocol, agent_id, cluster_id, fence, info, tasks, raft_group, conditions, copied_dir })
     }
 }
 

@@ -32,6 +32,7 @@
 //!   [`MasterMessage::Network`].
 //! * Version 10 added [`AgentMessage::Volumes`].
 //! * Version 11 added [`Hello::conditions`].
+//! * Version 13 added [`Hello::copied_dir`] and [`MasterMessage::IdInUse`].
 //!
 //! Logs, exec sessions, histories of usage and pre-pulls share the numbers of their streams and the messages that carry
 //! data from the agent.
@@ -39,6 +40,7 @@
 mod agent_info;
 mod assignments;
 mod byte_string;
+mod copied_directory;
 mod encoding;
 pub mod exec;
 pub mod network;
@@ -63,6 +65,7 @@ pub use agent_info::*;
 pub use assignments::*;
 pub use base::fence::{Fence, FenceCheck, epoch_first_term, next_epoch_term};
 pub use base::limits::MASTERS_MAX;
+pub use copied_directory::CopyPurpose;
 pub use reports::*;
 pub use requests::*;
 pub use restarts::*;
@@ -211,6 +214,10 @@ pub struct Hello {
     /// What the leader must know before it places the first task. Since version 11.
     #[serde(skip)]
     pub conditions: MachineConditions,
+    /// The path of the agent's data directory, if that is a copy. Such an agent asks for no session: it only makes itself known.
+    /// Since version 13.
+    #[serde(skip)]
+    pub copied_dir: Option<String>,
 }
 
 /// A message from the leader to an agent. `D` is the form of definitions: an agent borrows their bytes as
@@ -300,6 +307,11 @@ pub enum MasterMessage<D = JsonApp> {
     },
     /// A part of the [`NetworkTable`](network::NetworkTable), for an agent that has sent [`AgentMessage::Network`]. Since version 9.
     Network(RoutesPart),
+    /// Like [`Self::Refused`], because another agent with this id is connected. Since version 13.
+    IdInUse {
+        /// What a person has to do.
+        reason: String,
+    },
 }
 
 /// A part of a `RoutingTable` of `libs/model/routes` or of a network table, which may be larger than a frame. In version 9 the parts make
@@ -331,6 +343,7 @@ impl<D> MasterMessage<D> {
             }
             Self::Welcome(welcome) => MasterMessage::Welcome(welcome),
             Self::Refused { reason } => MasterMessage::Refused { reason },
+            Self::IdInUse { reason } => MasterMessage::IdInUse { reason },
             Self::Acknowledged { seq } => MasterMessage::Acknowledged { seq },
             Self::Heartbeat => MasterMessage::Heartbeat,
             Self::OpenLog(request) => MasterMessage::OpenLog(request),

@@ -100,6 +100,7 @@ fn hello(agent: Option<&str>, tasks: Vec<TaskReport>) -> AgentMessage {
         tasks,
         raft_group: None,
         conditions: Default::default(),
+        copied_dir: None,
     };
     AgentMessage::Hello(Box::new(hello))
 }
@@ -443,7 +444,7 @@ fn a_new_connection_is_a_duplicate_while_the_old_one_is_active() {
     for silence in [0, 100, 2_500] {
         assert!(matches!(judge(silence), Err(SessionEnd::DuplicateAgent(_))));
     }
-    assert!(matches!(judge(2_500), Err(SessionEnd::Refused(reason)) if reason.contains("copied")));
+    assert!(matches!(judge(2_500), Err(SessionEnd::IdInUse(reason)) if reason.contains("copied")));
     assert_eq!(judge(2_501), Ok(()));
 }
 
