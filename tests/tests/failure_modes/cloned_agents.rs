@@ -18,7 +18,7 @@ fn output(cluster: &ProcessCluster, args: &[&str]) -> anyhow::Result<String> {
 
 /// Returns the ids of all agents by their host names.
 fn agent_ids(cluster: &ProcessCluster) -> anyhow::Result<Vec<(String, String)>> {
-    let list = cluster.get("/v1/agents")?;
+    let list = cluster.get("/v2/agents")?;
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     let agents = list["agents"].as_array().context("no agents")?;
     let mut ids: Vec<_> = agents.iter().map(|agent| (text(&agent["hostname"]), text(&agent["id"]))).collect();
