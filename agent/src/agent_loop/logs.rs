@@ -22,7 +22,7 @@ use super::{AgentLoop, logged_cause};
 use crate::core::exit_message;
 use crate::log_archiver::LogArchiver;
 use crate::runtimes::cgroup;
-use crate::sandbox::{ConfinedDir, Sandboxes, log, spool};
+use crate::sandbox::{ConfinedDir, Sandboxes, log, recording, spool};
 use crate::task::{Exit, LogPart, LogStream, Runtime, RuntimeError};
 
 /// Maximum number of lines of a container's log that are saved when it is removed.
@@ -152,9 +152,17 @@ async fn open(
 ) -> Result<LogStream, StreamError> {
     if request.is_spool {
         let task = request.task.clone();
-        let path = log::read_blocking(move || spool::path(&sandboxes.path(&task))).await;
-        let path = path.map_err(|error| StreamError::Unavailable(error.to_string()))?;
-        return spool::read(path, request).await.map_err(|error| match error {
+        let sandbox = log::read_blocking(move || sandboxes.path(&task)).await;
+        let sandbox = sandbox.map_err(|error| StreamError::Unavailable(error.to_string()))?;
+        let parts = if request.task.run().is_some_and(|run| run.is_attached()) {
+            spool::read(spool::path(&sandbox), request).await
+        } else if request.follow {
+            spool::read_from(recording::path(&sandbox), request.after.unwrap_or(0)).await
+        } else {
+            // It only confirms, and a recording frees nothing.
+            Ok(futures_util::stream::empty().boxed())
+        };
+        return parts.map_err(|error| match error {
             RuntimeError::NotFound => StreamError::NotFound("the agent no longer has it".to_owned()),
             error => stream_error(&error),
         });

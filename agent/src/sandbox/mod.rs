@@ -3,6 +3,7 @@
 
 pub mod fetch;
 pub mod log;
+pub(crate) mod recording;
 pub mod retention;
 pub(crate) mod spool;
 pub(crate) mod task_files;

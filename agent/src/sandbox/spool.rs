@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use spec::limits::OUTPUT_SPOOL_BYTES_MAX;
 use spec::streams::log_frame::PART_BYTES_MAX;
 use spec::streams::run_output::RELEASED;
@@ -32,6 +32,12 @@ const HEADER_BYTES: u64 = 4096;
 const END_OFFSET: usize = 16;
 /// Limit of a spool whose writer cannot be paused.
 const UNPAUSED_BYTES_MAX: u64 = 64 * OUTPUT_SPOOL_BYTES_MAX;
+/// A recording stays this many times smaller than the free space: saving it takes two more copies, and tasks need room as well.
+const RECORDING_ROOM_FACTOR: u64 = 3;
+/// Growth of a recording between two measurements of the free space.
+const RECORDING_STEP_BYTES: u64 = 1 << 20;
+/// Time for a shim to write the rest of the output after its task has exited.
+const LAST_WRITE_MAX: Duration = Duration::from_secs(30);
 const WRITER_POLL: Duration = Duration::from_millis(20);
 const READER_POLL: Duration = Duration::from_millis(100);
 
@@ -46,6 +52,8 @@ pub(crate) enum SpoolEnd {
     Full,
     Unread,
     Discarded,
+    /// A recording has outgrown its share of the disk.
+    TooLarge,
 }
 
 /// Why output is missing that Docker still held after the exit.
@@ -59,6 +67,7 @@ impl SpoolEnd {
             _ if byte == Self::Complete as u8 => return None,
             _ if byte == Self::WriteFailed as u8 => "the agent's disk is full or cannot be written",
             _ if byte == Self::Discarded as u8 => DISCARDED,
+            _ if byte == Self::TooLarge as u8 => "it is too large for the agent's disk",
             _ if byte == Self::Full as u8 => "the spool on the agent is full",
             _ if byte == Self::Unread as u8 => {
                 "the spool on the agent was full, and its reader was gone for too long"
@@ -105,6 +114,8 @@ pub(crate) struct SpoolWriter {
     /// The header of the full spool, and since when it is unchanged.
     stalled: Option<(SpoolHeader, Instant)>,
     patience: Duration,
+    /// Whether it is a [recording](super::recording).
+    is_recording: bool,
 }
 
 impl SpoolWriter {
@@ -116,7 +127,12 @@ impl SpoolWriter {
         file.lock()?;
         file.write_all_at(&[0; HEADER_BYTES as usize], 0)?;
         let patience = Duration::from_secs(OUTPUT_READER_SECONDS_MAX);
-        Ok(Self { file: Some(file), written: 0, stalled: None, patience })
+        Ok(Self { file: Some(file), written: 0, stalled: None, patience, is_recording: false })
+    }
+
+    /// Creates a spool that keeps everything, and never waits for a reader.
+    pub(crate) fn create_recording(recording: &Path) -> io::Result<Self> {
+        Ok(Self { is_recording: true, ..Self::create(recording)? })
     }
 
     /// Whether further output is wanted.
@@ -127,9 +143,25 @@ impl SpoolWriter {
     /// Appends bytes. While the spool is full, this waits for the reader as long as `may_wait` returns true. A failure ends the
     /// spool, and its reader learns why.
     pub(crate) fn write(&mut self, bytes: &[u8], may_wait: impl FnMut() -> bool) {
-        if let Err(end) = self.append(bytes, may_wait) {
+        let written = if self.is_recording { self.record(bytes) } else { self.append(bytes, may_wait) };
+        if let Err(end) = written {
             self.end(end);
         }
+    }
+
+    fn record(&mut self, bytes: &[u8]) -> Result<(), SpoolEnd> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let length = self.written + bytes.len() as u64;
+        if length / RECORDING_STEP_BYTES > self.written / RECORDING_STEP_BYTES {
+            let disk = fstatvfs(file).map_err(|_| SpoolEnd::WriteFailed)?;
+            if length > disk.f_bavail.saturating_mul(disk.f_frsize) / RECORDING_ROOM_FACTOR {
+                let _else_freed_with_the_sandbox = file.set_len(HEADER_BYTES);
+                return Err(SpoolEnd::TooLarge);
+            }
+        }
+        file.write_all_at(bytes, HEADER_BYTES + self.written).map_err(|_| SpoolEnd::WriteFailed)?;
+        self.written = length;
+        Ok(())
     }
 
     fn append(&mut self, bytes: &[u8], mut may_wait: impl FnMut() -> bool) -> Result<(), SpoolEnd> {
@@ -187,6 +219,35 @@ pub(crate) async fn read(spool: PathBuf, request: &OpenLog) -> Result<LogStream,
         return Ok(stream::empty().boxed());
     }
     Ok(stream::try_unfold(position, move |position| next_part(file.clone(), position)).boxed())
+}
+
+/// Like [`read`] with `follow`, but confirms nothing, so that others can read the same.
+pub(crate) async fn read_from(spool: PathBuf, position: u64) -> Result<LogStream, RuntimeError> {
+    let file = blocking(move || {
+        let file = File::open(spool).map_err(unreadable)?;
+        read_part(&file, position)?;
+        Ok(Arc::new(file))
+    });
+    let file = file.await?;
+    Ok(stream::try_unfold(position, move |position| next_part(file.clone(), position)).boxed())
+}
+
+/// Waits for the writer of a spool whose task has exited. Returns whether it has written all output.
+pub(crate) async fn ends_complete(spool: &Path) -> bool {
+    let deadline = Instant::now() + LAST_WRITE_MAX;
+    loop {
+        let spool = spool.to_owned();
+        let look = move || {
+            let file = File::open(spool).map_err(unreadable)?;
+            let has_writer = file.try_lock_shared().is_err();
+            Ok((has_writer, SpoolHeader::read(&file).map_err(unreadable)?.end))
+        };
+        let Ok((has_writer, end)) = blocking(look).await else { return false };
+        if end != 0 || !has_writer || Instant::now() > deadline {
+            return end == SpoolEnd::Complete as u8;
+        }
+        tokio::time::sleep(WRITER_POLL).await;
+    }
 }
 
 async fn next_part(file: Arc<File>, position: u64) -> Result<Option<(LogPart, u64)>, RuntimeError> {

@@ -10,11 +10,12 @@ use futures_util::StreamExt;
 use spec::app::ResultsSpec;
 use spec::wire::{LogFile, OpenLog};
 use tokio::sync::{Mutex, oneshot};
-use transfer::{TransferBody, TransferResult};
+use transfer::{TransferBody, TransferError, TransferResult};
 
 use super::TaskSaver;
 use super::listing::FileListing;
-use crate::sandbox::log::{LOG_MODE, SAVED_GAP};
+use crate::sandbox::log::{LOG_BYTES_MAX, LOG_MODE, SAVED_GAP};
+use crate::sandbox::recording;
 use crate::trees::saved::{SaveKind, StagedFiles, moved};
 
 /// A larger tree takes no more tasks, since both holders read all of it each time.
@@ -32,7 +33,18 @@ pub(super) struct ResultBundle {
 }
 
 impl TaskSaver {
+    /// Saves the results with all output. If that fails with more output than a log holds, the results are saved with the log.
     pub(super) async fn save_results(&self, spec: &ResultsSpec) -> TransferResult<()> {
+        let recording = self.in_sandbox(|sandbox| Ok(recording::path(sandbox))).await?;
+        let Err(error) = self.save_with_output(spec, Some(&recording)).await else { return Ok(()) };
+        if !tokio::fs::metadata(&recording).await.is_ok_and(|file| file.len() > LOG_BYTES_MAX) {
+            return Err(error);
+        }
+        self.save_with_output(spec, None).await?;
+        Err(TransferError::Refused(format!("of the output, only the end was saved: {error}")))
+    }
+
+    async fn save_with_output(&self, spec: &ResultsSpec, recording: Option<&Path>) -> TransferResult<()> {
         let listed = self.list(&spec.paths).await?;
         let mut staged = self.stage(&spec.paths, &listed).await?;
         let mut inputs = self.in_sandbox(FileListing::inputs).await?;
@@ -40,7 +52,8 @@ impl TaskSaver {
         self.app.checkpoint.iter().for_each(|checkpoint| inputs.remove_below(&checkpoint.path));
         listed.remove_inputs(&inputs, &mut staged.entries);
         for file in LogFile::ALL {
-            let Some(scan) = self.stage_output(file).await?.filter(|scan| scan.tree.bytes() > 0) else {
+            let Some(scan) = self.stage_output(file, recording).await?.filter(|scan| scan.tree.bytes() > 0)
+            else {
                 continue;
             };
             let entries = moved(scan.tree.entries(), Path::new(""), Path::new(file.name()));
@@ -70,11 +83,16 @@ impl TaskSaver {
         saved
     }
 
-    /// Copies what is left of a log. Some log drivers of Docker leave nothing.
-    async fn stage_output(&self, file: LogFile) -> io::Result<Option<Scan>> {
-        let Ok(parts) = self.runtime.log(&OpenLog::new(self.task.clone(), file)).await else {
-            return Ok(None);
-        };
+    /// Copies an output from the recording, or else what is left of its log. Some log drivers of Docker leave nothing.
+    async fn stage_output(&self, file: LogFile, recording: Option<&Path>) -> io::Result<Option<Scan>> {
+        let mut parts = None;
+        if let Some(recording) = recording {
+            parts = recording::read_whole(recording, file).await;
+        }
+        if parts.is_none() {
+            parts = self.runtime.log(&OpenLog::new(self.task.clone(), file)).await.ok();
+        }
+        let Some(parts) = parts else { return Ok(None) };
         let output = TransferBody::from_stream(parts.map(|part| match part {
             Ok(part) if part.follows_gap => Ok([SAVED_GAP, &part.data[..]].concat().into()),
             Ok(part) => Ok(part.data),

@@ -129,6 +129,7 @@ async fn nothing_is_mounted_through_a_link() {
             no_new_privs: false,
             has_own_account: false,
             has_spool: false,
+            has_recording: false,
             is_best_effort: false,
         };
         task_dir::write_json(directory.path(), SPEC_FILE, &spec).unwrap();

@@ -27,7 +27,7 @@ use super::{create, errors};
 use crate::options::ShimCommand;
 use crate::runtimes::shim::RelaySpec;
 use crate::sandbox::log::read_blocking;
-use crate::sandbox::spool;
+use crate::sandbox::{recording, spool};
 use crate::task::timed_log::TimedLines;
 use crate::task::{LaunchSpec, LogPart, LogStream, RuntimeError};
 
@@ -99,20 +99,23 @@ impl ContainerLogs {
         }
     }
 
-    /// Returns the relay that a task needs if its run is attached.
+    /// Returns the relay that a task needs for its spool or its recording.
     pub(super) fn relay(
         &self,
         launch: &LaunchSpec,
         body: &ContainerCreateBody,
         api: &ApiVersion,
     ) -> Option<OutputRelay> {
-        launch.has_spool().then(|| OutputRelay {
+        let recording = recording::is_wanted(launch).then(|| recording::path(&launch.sandbox));
+        (launch.has_spool() || recording.is_some()).then(|| OutputRelay {
             spec: RelaySpec {
                 socket: api.socket.clone(),
                 api_prefix: api.prefix(),
                 container: String::new(),
                 has_terminal: body.tty == Some(true),
                 spool: spool::path(&launch.sandbox),
+                is_detached: !launch.has_spool(),
+                recording,
             },
             shim: self.shim.clone(),
         })

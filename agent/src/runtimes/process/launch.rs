@@ -115,6 +115,7 @@ pub(super) fn plan(
         no_new_privs: launch.no_new_privs,
         has_own_account: account.is_some(),
         has_spool: launch.has_spool(),
+        has_recording: crate::sandbox::recording::is_wanted(launch),
         is_best_effort: app.best_effort,
         oom_score: Some(crate::host::oom_scores::of_task(app)),
         propagates_mounts: app.propagate_mounts,

@@ -77,6 +77,9 @@ pub struct ProcessSpec {
     /// Whether its output is spooled for `clusterctl run`.
     #[serde(default)]
     pub has_spool: bool,
+    /// Whether all its output is recorded, to be saved with its results.
+    #[serde(default)]
+    pub has_recording: bool,
     /// Whether it gets CPU time last, and is the first that the kernel kills for memory.
     #[serde(default)]
     pub is_best_effort: bool,

@@ -1,5 +1,5 @@
-//! Copies the output of a task that does not write to its logs itself: one with a terminal, or one of an attached run, whose
-//! output also goes to its spool.
+//! Copies the output of a task that does not write to its logs itself: one with a terminal, or one of a run whose
+//! output also goes to its spool or its recording.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use spec::streams::run_output::record;
 use spec::wire::LogFile;
 
-use crate::sandbox::spool::{SpoolEnd, SpoolWriter};
+use crate::runtimes::process::task_dir::ProcessSpec;
+use crate::sandbox::recording::{self, OutputWriters};
+use crate::sandbox::spool::{self, SpoolEnd};
 
 /// Longest time for the rest of the output to reach the log after the end of the task.
 const REST_MAX: Duration = Duration::from_secs(5);
@@ -34,14 +36,22 @@ pub(super) struct OutputCopy {
 }
 
 struct SharedSpool {
-    writer: Option<Mutex<SpoolWriter>>,
+    writer: Option<Mutex<OutputWriters>>,
     /// Once the task has exited, the little that is left in its pipes is spooled without waiting for the reader.
     has_exited: AtomicBool,
 }
 
+/// Creates the spool and the recording of a task; `None` if it has neither.
+pub(super) fn writers(spec: &ProcessSpec) -> io::Result<Option<OutputWriters>> {
+    let spool = spec.has_spool.then(|| spool::path(&spec.sandbox));
+    let recording = spec.has_recording.then(|| recording::path(&spec.sandbox));
+    let writers = OutputWriters::create(spool.as_deref(), recording.as_deref())?;
+    Ok(writers.is_open().then_some(writers))
+}
+
 impl OutputCopy {
     /// Starts to copy. Must come after the fork of the task, which requires a process with one thread.
-    pub(super) fn start(sources: Vec<OutputSource>, spool: Option<SpoolWriter>) -> io::Result<Self> {
+    pub(super) fn start(sources: Vec<OutputSource>, spool: Option<OutputWriters>) -> io::Result<Self> {
         let spool =
             Arc::new(SharedSpool { writer: spool.map(Mutex::new), has_exited: AtomicBool::new(false) });
         let start = |source| {

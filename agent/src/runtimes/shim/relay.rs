@@ -1,5 +1,5 @@
-//! The shim of a container of an attached run. It attaches to the container before that starts, as `docker run` does, and copies
-//! its output to the spool, whatever the log driver is. As a separate process it loses nothing when the agent restarts.
+//! The shim of a container that has a spool or a recording. It attaches to the container before that starts, as `docker run` does, and
+//! copies its output to them, whatever the log driver is. As a separate process it loses nothing when the agent restarts.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -20,7 +20,8 @@ use super::{READY, refusal, refused};
 use crate::options::ShimCommand;
 use crate::runtimes::output_watch::{self, OutputWatch};
 use crate::runtimes::process::PROCESS_NAME;
-use crate::sandbox::spool::{SpoolEnd, SpoolWriter};
+use crate::sandbox::recording::OutputWriters;
+use crate::sandbox::spool::SpoolEnd;
 use crate::task::RuntimeError;
 
 /// What the name of the file with a [`RelaySpec`] ends with.
@@ -40,7 +41,12 @@ pub(crate) struct RelaySpec {
     pub(crate) container: String,
     /// With a terminal, the Engine sends plain bytes instead of records.
     pub(crate) has_terminal: bool,
+    /// The place of the spool, also if the task has none: this file is written beside it.
     pub(crate) spool: PathBuf,
+    /// Whether no client reads the output, so that only the recording is written.
+    #[serde(default)]
+    pub(crate) is_detached: bool,
+    pub(crate) recording: Option<PathBuf>,
 }
 
 impl RelaySpec {
@@ -92,7 +98,8 @@ pub(super) fn run(file: &Path) {
     detach();
     let attach = || -> io::Result<_> {
         let spec: RelaySpec = serde_json::from_slice(&fs::read(file)?)?;
-        Ok((SpoolWriter::create(&spec.spool)?, spec.attach()?, spec))
+        let spool = if spec.is_detached { None } else { Some(spec.spool.as_path()) };
+        Ok((OutputWriters::create(spool, spec.recording.as_deref())?, spec.attach()?, spec))
     };
     let (mut spool, mut engine, spec) = match attach() {
         Ok(attached) => attached,

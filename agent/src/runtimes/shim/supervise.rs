@@ -27,7 +27,6 @@ use crate::runtimes::memory_kills::SeenKills;
 use crate::runtimes::process::proc::{self, ProcessRef};
 use crate::runtimes::process::task_dir::{self, MEMORY_KILLS_FILE, ProcessSpec};
 use crate::runtimes::process::{leave_service, terminal};
-use crate::sandbox::spool::{self, SpoolWriter};
 use crate::sandbox::{ConfinedDir, log};
 use crate::task::Exit;
 
@@ -142,10 +141,10 @@ fn start(
         .envs(terminal::environment(spec, spec.has_terminal))
         .current_dir(&spec.sandbox);
     let (stdout, stderr) = (output(spec, LogFile::Stdout)?, output(spec, LogFile::Stderr)?);
-    let spool = spec.has_spool.then(|| SpoolWriter::create(&spool::path(&spec.sandbox))).transpose()?;
+    let spool = super::output::writers(spec)?;
     let sources = if spec.has_terminal {
         vec![OutputSource { file: LogFile::Stdout, end: terminal::connect(&mut command, spec)?, log: stdout }]
-    } else if spec.has_spool {
+    } else if spool.is_some() {
         let (stdout, its_stdout) = pipe(spec, LogFile::Stdout, stdout)?;
         let (stderr, its_stderr) = pipe(spec, LogFile::Stderr, stderr)?;
         command.stdin(Stdio::null()).stdout(its_stdout).stderr(its_stderr);

@@ -94,7 +94,7 @@ pub const LOG_MODE: u32 = 0o644;
 pub const SAVED_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The first line of a saved log that lacks earlier lines.
-pub const SAVED_GAP: &[u8] = b"(earlier output was not kept)\n";
+pub const SAVED_GAP: &[u8] = spec::streams::run_output::GAP_LINE;
 
 /// The names of all files that the agent writes for a log. A task can have put links in their place.
 pub fn written_names(file: LogFile) -> [PathBuf; 7] {

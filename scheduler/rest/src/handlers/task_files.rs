@@ -28,8 +28,10 @@ pub(crate) async fn download(api: &ApiContext, request: &ApiRequest, task: &str)
                 .await?,
         )
     };
+    // The output in a sandbox is rotated, so it cannot stand in for the saved one.
+    let is_output = request.query.get("path").and_then(spec::wire::LogFile::from_name).is_some();
     let archive = match saved {
-        Some(Err(error)) if !is_checkpoint && !matches!(error, TransferError::NotFound(_)) => {
+        Some(Err(error)) if !is_checkpoint && !is_output && !matches!(error, TransferError::NotFound(_)) => {
             from_sandbox.await.map_err(|_| error)?
         }
         Some(saved) => saved?,

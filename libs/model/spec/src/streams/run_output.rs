@@ -10,6 +10,9 @@ const STDERR: u8 = 2;
 /// The position with which a reader confirms that it needs no more of the output.
 pub const RELEASED: u64 = u64::MAX;
 
+/// The line that stands in saved output where a part of it is missing.
+pub const GAP_LINE: &[u8] = b"(earlier output was not kept)\n";
+
 /// Encodes a record. `data` must be shorter than 4 GiB.
 pub fn record(file: LogFile, data: &[u8]) -> Vec<u8> {
     let stream = if file == LogFile::Stdout { STDOUT } else { STDERR };

@@ -103,7 +103,7 @@ pub(super) static ROUTES: &[Route] = &[
                 Field("positions", Flag, "Sends frames with positions in the log, as `clusterctl` reads them."),
                 Field("after", Text, "Continues after the frame with this position."),
                 Field("gaps", Flag, "With `positions`: sends a frame where rotation has dropped output."),
-                Field("spool", Flag, "Sends the spooled output of an attached run, and frees what is before `after`."),
+                Field("spool", Flag, "Sends the spooled output of an attached run, and frees what is before `after`. Of a detached run with `results`, it sends all output."),
                 Field("agent", Text, "The id of the agent, for a task that the masters have forgotten."),
             ]),
     ]),
