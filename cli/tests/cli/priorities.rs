@@ -1,6 +1,6 @@
 //! Tests of `quota`, and of what the subcommands say about priorities, the queue and evictions.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
@@ -109,14 +109,14 @@ fn a_plan_names_the_victim_and_its_status_names_what_displaced_it() {
 }
 
 #[test]
-fn an_attached_run_says_that_it_was_evicted_and_goes_on() {
+fn an_attached_run_with_retries_says_that_it_was_evicted_and_goes_on() {
     let cluster = CliCluster::new();
     deploy(&cluster, &[], &whole_agent_app(&cluster, "/other", 5)).expect_exit(0, &[], &[]);
     let dir = tempfile::tempdir().unwrap();
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
     let end = dir.path().join("end");
     let command = format!("echo started; until [ -e {} ]; do sleep 0.1; done; echo done", end.display());
-    let args = ["run", "--cpus", "0.1", "--mem", "32", "--", &command];
+    let args = ["run", "--cpus", "0.1", "--mem", "32", "--retries", "1", "--", &command];
     let mut child = cluster.command(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut out = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     let mut err = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
@@ -131,6 +131,45 @@ fn an_attached_run_says_that_it_was_evicted_and_goes_on() {
     assert_eq!(out.collect::<Vec<_>>(), ["started", "done"]);
     assert!(!err.any(|line| line.contains("queued again") || line.contains("attempt")), "it is said once");
     assert_eq!(child.wait().unwrap().code(), Some(0));
+}
+
+#[test]
+fn an_eviction_ends_a_run_whose_output_has_begun_to_go_into_a_pipe() {
+    let cluster = CliCluster::new();
+    deploy(&cluster, &[], &whole_agent_app(&cluster, "/other", 5)).expect_exit(0, &[], &[]);
+    let small = ["--cpus", "0.1", "--mem", "32"];
+    let script = "echo row; exec sleep 1000";
+    let lines = [
+        [&["run", "--name", "export"], &small[..], &["--", script]].concat(),
+        [&["run", "--instances", "2"], &small[..], &["--", script]].concat(),
+    ];
+    let mut clients = Vec::new();
+    for args in &lines {
+        let mut child = cluster.command(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        clients.push(child);
+    }
+    // This one has printed nothing when it is evicted.
+    let late = "[ $GANTRY_ATTEMPT = 2 ] || { echo up >&2; exec sleep 1000; }; echo all";
+    let quiet_args = [&["run"], &small[..], &["--", late]].concat();
+    let mut quiet =
+        cluster.command(&quiet_args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut notes = BufReader::new(quiet.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(notes.any(|line| line == "up"));
+
+    deploy(&cluster, &[], &whole_agent_app(&cluster, "/urgent", 5)).expect_exit(0, &[], &[]);
+    for (args, child) in lines.iter().zip(clients) {
+        CommandResult::wait_for(args, child).expect_exit(
+            1,
+            &[],
+            &["the output is incomplete", "evicted", "--retries"],
+        );
+    }
+    cluster.run_until(&["runs", "export"], &["STOPPED"]);
+    cluster.run(&["remove", "/urgent"], "").expect_exit(0, &[], &[]);
+    assert_eq!(CommandResult::wait_for(&quiet_args, quiet).expect_exit(0, &[], &[]).out, "all\n");
+    let jobs = cluster.run(&["jobs"], "");
+    assert!(!jobs.out.contains("run-"), "{jobs}");
 }
 
 #[test]

@@ -180,7 +180,7 @@ fn a_drain_shrinks_a_run_and_all_its_instances_get_the_checkpoint() -> anyhow::R
 }
 
 #[test]
-fn the_instances_that_a_run_has_given_up_leave_no_results() -> anyhow::Result<()> {
+fn the_results_and_the_output_of_instances_that_a_run_has_given_up_are_collected() -> anyhow::Result<()> {
     let machines = SharedMachines::start()?;
     let files = machines.files.path().display();
     let script = format!(
@@ -194,11 +194,45 @@ fn the_instances_that_a_run_has_given_up_leave_no_results() -> anyhow::Result<()
         machines.run(0, "agents drain agent-2")?;
         training.join().ok().context("the training has panicked")?
     })?;
-    ensure!(said.contains("collected out from 2 of 2"), "{said}");
+    ensure!(said.contains("collected out from 4 of 4"), "{said}");
 
     machines.run(0, "collect train --to again")?;
-    assert_eq!(fs::read_dir(machines.cluster.path("again"))?.count(), 2);
-    assert_eq!(fs::read_to_string(machines.cluster.path("again/worker-1/out"))?, "2\n");
+    for (rank, size) in ["2\n", "2\n", "4\n", "4\n"].into_iter().enumerate() {
+        for path in ["worker-RANK/out", "again/worker-RANK/out", "again/worker-RANK/stdout"] {
+            let path = machines.cluster.path(&path.replace("RANK", &rank.to_string()));
+            assert_eq!(fs::read_to_string(&path)?, size, "{path:?}");
+        }
+    }
+    ensure!(machines.run(0, "attach train")?.contains("worker-3 | 4"));
+    Ok(())
+}
+
+#[test]
+fn a_run_without_a_checkpoint_keeps_the_results_of_each_size() -> anyhow::Result<()> {
+    let machines = SharedMachines::start()?;
+    let files = machines.files.path().display();
+    let script = format!(
+        "mkdir out; echo $GANTRY_SIZE > out/part-$GANTRY_ATTEMPT; touch {files}/up-$GANTRY_ATTEMPT-$GANTRY_RANK
+        until [ -e {files}/end ]; do sleep 0.1; done"
+    );
+    let options = "--name embed --detach --instances 1:4 --grow-after 1s --cpus 2 --collect out";
+    machines.run(0, &format!("run {options} -- ! {script}"))?;
+    let await_start = |attempt: u32, size: u32| {
+        let is_up = |rank| machines.files.path().join(format!("up-{attempt}-{rank}")).exists();
+        wait_for("all instances", || Ok((0..size).all(is_up)))
+    };
+    await_start(1, 4)?;
+    machines.run(0, "agents drain agent-1")?;
+    await_start(2, 2)?;
+    machines.run(0, "agents resume agent-1")?;
+    await_start(3, 4)?;
+    fs::write(machines.files.path().join("end"), "")?;
+    machines.run(0, "attach embed")?;
+
+    machines.run(0, "collect embed")?;
+    for path in ["worker-3/out.attempt-1/part-1", "worker-3/out/part-3", "worker-0/out/part-3"] {
+        assert_eq!(fs::read_to_string(machines.cluster.path(path)).context(path)?, "4\n");
+    }
     Ok(())
 }
 

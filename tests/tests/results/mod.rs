@@ -1,6 +1,7 @@
 //! Results and checkpoints in the store: what is left of a run without its client, its sandboxes or its machine.
 
 mod elastic;
+mod output;
 mod pytorch;
 mod resuming;
 

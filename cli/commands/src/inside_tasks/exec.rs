@@ -101,6 +101,42 @@ impl Session {
         Ok(Self { socket, streams, outlives_client: *attach || *detach })
     }
 
+    /// Gives the command these bytes as its input. Fails unless it succeeds, with what it has written.
+    pub async fn feed(mut self, input: &[u8]) -> anyhow::Result<()> {
+        let (mut sink, mut source) = (&mut self.socket).split();
+        let sending = async {
+            let pieces = input.chunks(INPUT_BYTES).map(|piece| ExecMessage::Input(piece.to_vec()));
+            // A connection that has broken shows when it is read.
+            for message in pieces.chain([ExecMessage::InputEnd]) {
+                _ = sink.send(Message::Binary(message.encode().into())).await;
+            }
+            loop {
+                tokio::time::sleep(PING_INTERVAL).await;
+                _ = sink.send(Message::Ping(Vec::new().into())).await;
+            }
+        };
+        let mut written = Vec::new();
+        let receiving = async {
+            loop {
+                match next_message(&mut source).await? {
+                    ExecMessage::Output(_, data) => written.extend(data),
+                    ExecMessage::Result(result) => return anyhow::Ok(result),
+                    _ => {}
+                }
+            }
+        };
+        let result = tokio::select! {
+            result = receiving => result?,
+            never = sending => never,
+        };
+        drop((sink, source));
+        let _closed_already = self.socket.close(None).await;
+        if result.exit_code != Some(0) {
+            bail!(result.error.unwrap_or_else(|| String::from_utf8_lossy(&written).trim().to_owned()));
+        }
+        Ok(())
+    }
+
     /// Connects the command with the standard streams, and returns its exit code.
     pub async fn run(mut self) -> anyhow::Result<ExitCode> {
         let Streams { has_input, has_terminal } = self.streams;

@@ -4,7 +4,9 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod collect;
+pub mod collect_output;
 pub mod containers;
 pub mod copy;
 pub mod exec;
 pub mod logs;
+pub mod whole_output;

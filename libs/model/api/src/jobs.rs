@@ -148,8 +148,7 @@ described_objects! {
         /// Extension: the latest sizes of an elastic run, the oldest first.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub sizes: Vec<RunSize>,
-        /// Extension: the instances that an elastic run has given up, each as the id of its tasks up to `._app.`. Their files
-        /// are no results of the run.
+        /// Extension: the instances that an elastic run has given up, each as the id of its tasks up to `._app.`.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub removed_instances: Vec<String>,
         /// Extension: the run whose checkpoint it has taken over.

@@ -8,21 +8,15 @@ use state::{Presence, State};
 pub fn run_results(state: &State, run: &RunId) -> RunResults {
     let failure = state.run_info(run).and_then(|info| info.save_failure.as_ref()).map(ToString::to_string);
     let mut shown = RunResults { failure, ..RunResults::default() };
-    let past = state.past_run(run);
-    let info = state.run_info(run).or(past.as_ref().map(|past| &past.info));
     let mut most_paths = 0;
     for (_, record, files) in state.saved_of_run(run) {
         let expiry = state.expiry_of_saved(record);
         if files.is_checkpoint && files.is_previous || expiry.is_some_and(|at| at <= state.now) {
             continue;
         }
-        let is_removed = |task| {
-            info.is_some_and(|info| info.removed_ranks().contains(&info.position_of(&files.id_of(task))))
-        };
         let tasks = files
             .tasks
             .iter()
-            .filter(|task| !is_removed(task))
             .map(|task| SavedTaskInfo { id: files.id_of(task).to_string(), instance: task.name.clone() });
         if files.is_checkpoint {
             // An instance that has written only results lacks the first path.

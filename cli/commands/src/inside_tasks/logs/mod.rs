@@ -80,6 +80,26 @@ pub async fn print(
     stream::LogPrinter::new(master, output, &args, subject, project, containers).run().await
 }
 
+/// What [`follow_task`] has done.
+pub struct FollowedLog {
+    pub has_stdout: bool,
+    /// An error if it is incomplete.
+    pub result: anyhow::Result<()>,
+}
+
+/// Prints the log of a task to its end: both outputs, or `only` one.
+pub async fn follow_task(
+    master: &MasterClient,
+    output: Output,
+    task: &str,
+    only: Option<LogFile>,
+) -> FollowedLog {
+    let args = LogsArgs { id: task.to_owned(), follow: true, file: only, ..LogsArgs::default() };
+    let mut printer = stream::LogPrinter::new(master, output, &args, Subject::Task, None, Vec::new());
+    let result = printer.run().await;
+    FollowedLog { has_stdout: printer.has_printed_stdout(), result }
+}
+
 /// Whether a master has answered that the agent of the task is lost, so that its output is not waited for.
 pub fn is_agent_lost(error: &anyhow::Error) -> bool {
     refusal(error).is_some_and(|refused| refused.lacks_agent)

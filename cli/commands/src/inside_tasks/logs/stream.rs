@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context, bail};
 use base::cold::ColdCollect;
+use base::ids::TaskId;
 use base::time::Timestamp;
 use client::{BodyStream, MasterClient, StatusCode};
 use futures_util::StreamExt;
@@ -90,7 +91,11 @@ impl<'a> LogPrinter<'a> {
         }
     }
 
-    pub async fn run(mut self) -> anyhow::Result<()> {
+    pub fn has_printed_stdout(&self) -> bool {
+        self.logs.iter().any(|log| log.has_lines && log.announced.file == LogFile::Stdout.name())
+    }
+
+    pub async fn run(&mut self) -> anyhow::Result<()> {
         let (master, id) = (self.master, &self.args.id);
         if self.args.follow {
             master.discover_masters().await;
@@ -141,7 +146,7 @@ impl<'a> LogPrinter<'a> {
             tokio::time::sleep(RESUME_PAUSE).await;
             master.fail_over();
         }
-        if let Some(failure) = self.failure {
+        if let Some(failure) = self.failure.take() {
             bail!(failure);
         }
         let is_silent =
@@ -156,6 +161,11 @@ impl<'a> LogPrinter<'a> {
 
     fn follows_tasks(&self) -> bool {
         self.args.follow && self.subject != Subject::Task
+    }
+
+    /// Whether it is the output of a run, which is read as a whole. That of a service has no end, and its beginning is soon rotated.
+    fn is_of_run(&self) -> bool {
+        self.subject == Subject::Run || self.args.id.parse::<TaskId>().is_ok_and(|task| task.run().is_some())
     }
 
     fn path(&self) -> String {
@@ -287,6 +297,10 @@ impl<'a> LogPrinter<'a> {
                     "{name}: a part of {file} is missing here, because the log was rotated or damaged"
                 ))
                 .await?;
+                let wants_all = self.is_of_run() && self.args.tail.is_none() && self.args.since.is_none();
+                if wants_all || self.logs[place].has_lines && !self.args.follow {
+                    self.failure.get_or_insert_with(|| format!("the log of {name} lacks a part"));
+                }
             }
             StreamFrame::Log(LogFrame::End) => self.end(place, None).await?,
             StreamFrame::Missing(reason) => self.end(place, Some(reason)).await?,
@@ -304,7 +318,9 @@ impl<'a> LogPrinter<'a> {
         let line = mem::take(&mut self.logs[place].line);
         self.add_lines(place, &line);
         match failure.filter(|failure| self.told.insert(failure.clone())) {
-            Some(failure) if self.follows_tasks() || self.failure.is_some() => self.note(failure).await?,
+            Some(failure) if self.follows_tasks() && !self.is_of_run() || self.failure.is_some() => {
+                self.note(failure).await?
+            }
             Some(failure) => self.failure = Some(failure),
             None => {}
         }

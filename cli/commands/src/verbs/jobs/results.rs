@@ -1,12 +1,11 @@
 //! Runs that outlive their client: the options that keep their files, `clusterctl collect` and `clusterctl attach`.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use api::{ResultsBudget, RunDetails, RunPhase, RunResults, TaskPhase};
-use base::cold::{ColdCollect, ColdSort};
+use base::cold::ColdCollect;
 use base::ids::RunId;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
@@ -15,18 +14,16 @@ use spec::job::saved_files::sandbox_path;
 
 use super::run_watch::RunWatch;
 use super::waiting::wait_for_start;
-use super::{array, require_own_group};
+use super::{array, require_own_group, run_output};
 use crate::args::results::CollectRunArgs;
-use crate::args::{CollectArgs, LogFile, LogsArgs, Output, RunArgs};
+use crate::args::{CollectArgs, Output, RunArgs};
 use crate::host::shell::quote;
-use crate::inside_tasks::collect::{Collection, RunFiles, download, saved_task, shown_path};
-use crate::inside_tasks::logs;
-use crate::inside_tasks::logs::log_lines::{LineFormat, is_error, write_all};
-use crate::inside_tasks::logs::log_tasks::{LogTask, split_task_id, unended_tasks};
+use crate::inside_tasks::collect::{Collection, RunFiles, saved_task, shown_path};
+use crate::inside_tasks::collect_output;
+use crate::inside_tasks::logs::log_tasks::unended_tasks;
 use crate::lookups::jobs::{job_id, last_run, run_id, run_named, run_path, runs_before};
 use crate::output::table::{in_one_unit, text};
 use crate::output::terminal;
-use crate::output::transfer_progress::TransferProgress;
 
 /// Adds to a job what the options keep. What 0.4 could do works as it did, from sandboxes, until the whole cluster is upgraded.
 pub(super) async fn add_options(
@@ -222,28 +219,9 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
         let mut paths = args.paths.clone();
         if paths.is_empty() {
             paths.extend(saved.paths.iter().filter_map(|path| sandbox_path(path)));
-            let stored: BTreeSet<&String> = saved.tasks.iter().map(|task| &task.id).cold_collect();
-            // A task without any output has no record.
-            let with_output: Vec<_> = tasks
-                .iter()
-                .filter(|task| saved.failure.is_some() || stored.contains(&task.id))
-                .cloned()
-                .collect();
-            let last = tasks.iter().map(|task| &task.id).cold_collect::<BTreeSet<_>>();
-            let earlier =
-                Vec::from_iter(saved.tasks.iter().filter(|task| !last.contains(&task.id)).map(saved_task));
-            for task in &run.tasks {
-                if super::run_output::is_lost_and_replaced(run, &task.id) && !stored.contains(&task.id) {
-                    let (attempt, reason) = (split_task_id(&task.id).1, text(task.message.as_ref()));
-                    terminal::print_error(&format!("attempt {attempt} has saved no output: {reason}"));
-                }
-            }
-            for file in LogFile::ALL {
-                collection.fetch(&with_output, Path::new(file.name())).await;
-                collection.fetch_earlier(&earlier, file).await;
-            }
+            is_complete = collect_output::collect(&files, &mut collection, &tasks).await;
         }
-        is_complete = files.fetch(&mut collection, &tasks, &paths).await;
+        is_complete &= files.fetch(&mut collection, &tasks, &paths).await;
         // An attempt that has failed without saving may have begun with the previous checkpoint, which has fewer results.
         let has_failed =
             |id: &String| run.tasks.iter().any(|task| task.id == *id && task.status() == TaskPhase::Failed);
@@ -303,57 +281,17 @@ pub async fn attach(master: &MasterClient, output: Output, run: &str) -> anyhow:
     master.discover_masters().await;
     let mut watch = RunWatch::open(master, id).await?;
     wait_for_start(master, false, &mut watch).await?;
-    if files.run.array.is_some() {
-        array::follow(master, output, None, watch).await?;
-    } else if files.run.completed_at.is_some()
-        && !files.saved.tasks.is_empty()
-        && files.saved.failure.is_none()
-    {
-        print_saved(master, output, &files.saved).await?;
+    let followed = if files.run.array.is_some() {
+        array::follow(master, output, None, watch).await?
     } else {
-        logs::print(
-            master,
-            output,
-            LogsArgs { id: id.to_string(), follow: true, ..LogsArgs::default() },
-            None,
-        )
-        .await?;
-    }
-    let ended = RunWatch::open(master, id).await?.until_ended().await?;
+        run_output::attach(master, output, &files, watch).await?
+    };
+    let ended = followed.ended;
     report_saved(master, id, &ended, "").await;
     if ended.status() == RunPhase::Success {
+        ensure!(followed.is_complete, "{id} has succeeded, but not all of its output is left");
         return Ok(ExitCode::SUCCESS);
     }
     terminal::print_error(&format!("{id} has failed: {}", text(ended.reason.as_ref())));
     Ok(super::run::failure_code(&ended))
-}
-
-/// Prints the output of all attempts from the store.
-async fn print_saved(master: &MasterClient, output: Output, saved: &RunResults) -> anyhow::Result<()> {
-    let mut tasks: Vec<LogTask> = saved.tasks.iter().map(saved_task).collect();
-    tasks.cold_sort_by_key(|task| (split_task_id(&task.id).1, task.instance.clone()));
-    let dir = tempfile::tempdir()?;
-    for (number, task) in tasks.iter().enumerate() {
-        for file in LogFile::ALL {
-            let name = file.name();
-            if download(master, &task.files_path(name), dir.path(), name.into(), &TransferProgress::hidden())
-                .await?
-                .is_none()
-            {
-                continue;
-            }
-            let format = task
-                .instance
-                .iter()
-                .fold(LineFormat::new(output, task, file), |format, name| format.with_name(name, number));
-            let mut text = std::fs::read(dir.path().join(name))?;
-            if !format.is_verbatim() {
-                std::mem::take(&mut text)
-                    .split_inclusive(|byte| *byte == b'\n')
-                    .for_each(|line| format.add_part(line, true, &mut text));
-            }
-            write_all(vec![(text, is_error(output, file))]).await?;
-        }
-    }
-    Ok(())
 }

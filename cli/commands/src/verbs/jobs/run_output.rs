@@ -1,8 +1,12 @@
 //! The output of `clusterctl run`: reads the spool of each task of an attached run ([`spec::streams::run_output`]), confirms what it has
 //! printed so that the task can write more, and reports whatever cannot be delivered.
+//!
+//! `clusterctl attach` prints in the same way. It takes the tasks that have ended from the store, and the others from their recordings,
+//! which agents send like spools. A job that keeps no results has only its logs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
@@ -21,10 +25,12 @@ use spec::task::template::MAIN_CONTAINER;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 
+use super::repeated_output::RepeatGuard;
 use super::run_watch::RunWatch;
 use super::waiting::WaitNotes;
 use crate::args::{LogFile, Output};
 use crate::connection::refusal;
+use crate::inside_tasks::collect::{RunFiles, saved_task};
 use crate::inside_tasks::logs::log_lines::{
     LineFormat, Unwritable, is_error, print_note, take_lines, write_all,
 };
@@ -34,6 +40,7 @@ use crate::inside_tasks::logs::log_tasks::{
 };
 use crate::inside_tasks::logs::older_masters::{PrintedAmount, print_task};
 use crate::inside_tasks::logs::{self, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
+use crate::inside_tasks::whole_output::{CUT_REASON, FetchedOutput};
 use crate::lookups::apps::is_missing;
 use crate::lookups::jobs::run_path;
 use crate::output::table::text;
@@ -55,6 +62,13 @@ const CONTAINER_BYTES_KEPT_MIN: usize = 512 << 10;
 const CONTAINER_LINES_KEPT_MIN: usize = 10_000;
 /// Number of log lines that are shown of an init container or a sidecar that has failed.
 const FAILED_LOG_LINES: u32 = 50;
+/// Bytes of a saved output that are printed at once.
+const SAVED_PART_BYTES: usize = 1 << 20;
+
+/// A run cannot give the right result any more, so the client that has started it stops it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct MustStop(pub(super) String);
 
 /// A run that has ended, and whose output was printed.
 pub struct FollowedRun {
@@ -62,15 +76,36 @@ pub struct FollowedRun {
     pub ended: RunDetails,
     /// Whether all output of the last attempts was delivered. If not, the reason was printed.
     pub is_complete: bool,
-    /// The last task that was started of each instance.
+    /// The last task that was started of each instance, also of those that an elastic run has given up.
     pub last_tasks: Vec<LogTask>,
 }
 
-/// Prints the output of a run of this job until the run has ended.
+/// Prints the output of a run of this job, which this program has started, until the run has ended.
 pub(super) async fn follow(
     master: &MasterClient,
     output: Output,
     job: &Value,
+    watch: RunWatch<'_>,
+) -> anyhow::Result<FollowedRun> {
+    print_run(master, output, job, None, watch).await
+}
+
+/// Like [`follow`], for a run that was started earlier, and has left these files so far.
+pub(super) async fn attach(
+    master: &MasterClient,
+    output: Output,
+    files: &RunFiles,
+    watch: RunWatch<'_>,
+) -> anyhow::Result<FollowedRun> {
+    let job: Value = master.get_optional(&format!("/v1/jobs/{}", files.id.job)).await?.unwrap_or_default();
+    print_run(master, output, &job, Some(files), watch).await
+}
+
+async fn print_run(
+    master: &MasterClient,
+    output: Output,
+    job: &Value,
+    earlier: Option<&RunFiles>,
     watch: RunWatch<'_>,
 ) -> anyhow::Result<FollowedRun> {
     let mut parts = std::iter::once(&job["run"]).chain(job["roles"].as_array().into_iter().flatten());
@@ -80,6 +115,11 @@ pub(super) async fn follow(
         id: watch.id,
         has_containers: parts.any(|part| part["docker"].is_object() || part["ucr"].is_object()),
         is_of_slurm: job["run"]["env"].get(slurm::launch::LAUNCH_VARIABLE).is_some(),
+        is_attaching: earlier.is_some(),
+        saved: earlier.map(RunFiles::saved_ids).unwrap_or_default(),
+        saved_turn: Mutex::default(),
+        is_cut: Cell::new(false),
+        guard: RefCell::new(RepeatGuard::new(job, &watch.run)),
         run: RefCell::default(),
         queue: RefCell::default(),
         known: RefCell::default(),
@@ -92,10 +132,15 @@ pub(super) async fn follow(
         open_lines: Mutex::default(),
         changed: Notify::new(),
     };
+    if let Some(files) = earlier {
+        printer.queue_saved(files);
+    }
+    printer.guard.borrow_mut().update(&watch.run);
     let print = |task: LogTask| async move { (printer.print_task(&task).await, task) };
     let (mut printing, mut watching) = (FuturesUnordered::new(), std::pin::pin!(printer.watch(watch)));
     let (mut is_watching, mut is_complete, mut incomplete) = (true, true, BTreeSet::new());
     loop {
+        printer.check_repetition()?;
         while printing.len() < 2 * TASKS_MAX {
             let Some((task, _)) = printer.queue.borrow_mut().begin_next() else { break };
             printing.push(print(task));
@@ -113,11 +158,12 @@ pub(super) async fn follow(
             }
             () = printer.changed.notified(), if is_watching => {}
             else => {
-                let mut last_tasks: Vec<LogTask> = printer.last_tasks.take().into_values().collect();
-                last_tasks.retain(|task| !is_removed(&printer.run.borrow(), task));
-                // For an attempt that was replaced, the warning is enough.
-                is_complete &= !last_tasks.iter().any(|task| incomplete.contains(&task.id));
-                return Ok(FollowedRun { ended: printer.run.take(), is_complete, last_tasks });
+                let last_tasks: Vec<LogTask> = printer.last_tasks.take().into_values().collect();
+                let ended = printer.run.take();
+                // Surviving a lost machine is what retries are for, so only the attempts that have ended the run count.
+                let mut deciding = last_tasks.iter().filter(|task| !is_removed(&ended, task));
+                is_complete &= !printer.is_cut.get() && !deciding.any(|task| incomplete.contains(&task.id));
+                return Ok(FollowedRun { ended, is_complete, last_tasks });
             }
         }
     }
@@ -182,7 +228,7 @@ fn retries(run: &RunDetails) -> Vec<(String, String)> {
 }
 
 /// Whether a task has failed without an exit code, as those of a lost agent do, and its instance has a later attempt.
-pub(super) fn is_lost_and_replaced(run: &RunDetails, id: &str) -> bool {
+fn is_lost_and_replaced(run: &RunDetails, id: &str) -> bool {
     let (instance, number) = split_task_id(id);
     let mut attempts = run.tasks.iter().map(|task| split_task_id(&task.id));
     run.tasks
@@ -204,6 +250,7 @@ fn new_evictions(run: &RunDetails, told: &mut BTreeSet<u32>) -> Vec<String> {
         run.tasks.iter().filter_map(|task| Some((split_task_id(&task.id).1, task.eviction.as_ref()?)));
     let new = evictions.filter(|(attempt, _)| told.insert(*attempt));
     let message = |(_, eviction)| match run.sizes.is_empty() {
+        _ if run.completed_at.is_some() => format!("the run was {eviction}"),
         true => format!("the run was {eviction}; it is queued again"),
         false => format!("an instance was {eviction}; the run restarts with what fits"),
     };
@@ -225,6 +272,15 @@ struct RunPrinter<'a> {
     id: &'a RunId,
     has_containers: bool,
     is_of_slurm: bool,
+    /// Whether another program has started the run.
+    is_attaching: bool,
+    /// Ids of the tasks whose output is taken from the store.
+    saved: BTreeSet<&'a str>,
+    /// Locked while one of them is printed.
+    saved_turn: Mutex<()>,
+    /// Whether the store lacks a part of the output of one of them.
+    is_cut: Cell<bool>,
+    guard: RefCell<RepeatGuard>,
     /// The run, as the masters described it last.
     run: RefCell<RunDetails>,
     queue: RefCell<LogQueue>,
@@ -266,12 +322,44 @@ struct TaskOutput<'a> {
 }
 
 impl RunPrinter<'_> {
+    /// Queues the tasks in the store, whose agents may be gone.
+    fn queue_saved(&self, files: &RunFiles) {
+        let mut tasks: Vec<LogTask> = files.saved.tasks.iter().map(saved_task).collect();
+        tasks.sort_by_key(|task| (split_task_id(&task.id).1, task.instance.clone()));
+        let mut known = self.known.borrow_mut();
+        for task in tasks {
+            known.insert(task.id.clone());
+            self.have_run.borrow_mut().insert(task.id.clone());
+            self.guard.borrow_mut().add_task(&task.id);
+            self.last_tasks.borrow_mut().insert(task.instance.clone(), task.clone());
+            self.queue.borrow_mut().waiting.push((task, None));
+        }
+        // Tasks that have exited without being saved have written nothing.
+        if !files.saved.tasks.is_empty() && files.saved.failure.is_none() {
+            let exited = files.run.tasks.iter().filter(|task| task.exit_code.flatten().is_some());
+            known.extend(exited.map(|task| task.id.clone()));
+        }
+    }
+
+    /// Fails if the next attempt would repeat what a file or a pipe has got.
+    fn check_repetition(&self) -> anyhow::Result<()> {
+        let Some(breach) = self.guard.borrow().breach() else { return Ok(()) };
+        if self.is_attaching {
+            return Err(anyhow!("{breach}. `clusterctl attach {}` prints the next attempt alone", self.id));
+        }
+        let advice =
+            if self.is_of_slurm { "" } else { ". With --retries, a run starts again and repeats its output" };
+        Err(MustStop(format!("{breach}, so it is stopped{advice}")).into())
+    }
+
     /// Queues the tasks of the run until it has ended. Returns whether all were found.
     async fn watch(&self, mut watch: RunWatch<'_>) -> anyhow::Result<bool> {
         let (mut evictions, mut waits) = (BTreeSet::new(), WaitNotes::default());
         let mut reason_due_at = Instant::now() + WAIT_REASON_INTERVAL;
         loop {
             let (run, answered_at) = (watch.run.clone(), Instant::now());
+            self.guard.borrow_mut().update(&run);
+            self.check_repetition()?;
             let is_queued_again =
                 !evictions.is_empty() && run.tasks.iter().all(|task| task.completed_at.is_some());
             let is_partial = is_partly_started(&run);
@@ -313,7 +401,15 @@ impl RunPrinter<'_> {
     fn note(&self, run: RunDetails) {
         let mut tasks = new_tasks(&run, &self.known.borrow());
         self.known.borrow_mut().extend(tasks.iter().map(|task| task.id.clone()));
-        self.last_tasks.borrow_mut().extend(tasks.iter().map(|task| (task.instance.clone(), task.clone())));
+        for task in &tasks {
+            let mut last_tasks = self.last_tasks.borrow_mut();
+            let last = last_tasks.entry(task.instance.clone()).or_insert_with(|| task.clone());
+            if split_task_id(&last.id).1 < split_task_id(&task.id).1 {
+                *last = task.clone();
+            }
+            self.guard.borrow_mut().add_task(&task.id);
+        }
+        self.guard.borrow_mut().update(&run);
         let failed = tasks_of_run(&run).into_iter().filter(|task| is_auxiliary(task.container.as_deref()));
         tasks.extend(failed.filter(|task| self.with_failed_container.borrow_mut().insert(task.id.clone())));
         tasks.cold_sort_by_key(|task| split_task_id(&task.id).1);
@@ -336,12 +432,7 @@ impl RunPrinter<'_> {
             return Ok(true);
         }
         self.announce_retries(task).await;
-        let spooled = if self.id.is_attached() { self.print_spool(task).await } else { Ok(false) };
-        let printed = match spooled {
-            Ok(false) => self.print_log(task).await,
-            spooled => spooled.map(drop),
-        };
-        let error = match printed {
+        let error = match self.print_output(task).await {
             Ok(()) => return Ok(true),
             Err(error) if error.is::<Unwritable>() => return Err(error),
             Err(error) if is_missing(&error) && !self.have_run.borrow().contains(&task.id) => {
@@ -353,6 +444,51 @@ impl RunPrinter<'_> {
         let attempt = split_task_id(&task.id).1;
         print_note(format!("the output of {name} (attempt {attempt}) is incomplete: {error:#}")).await;
         Ok(false)
+    }
+
+    async fn print_output(&self, task: &LogTask) -> anyhow::Result<()> {
+        if self.saved.contains(&*task.id) {
+            return self.print_saved(task).await;
+        }
+        // A spool is for the client that has started its run, and a detached run has a recording in its place.
+        let is_readable = self.id.is_attached() != self.is_attaching;
+        if is_readable && self.print_spool(task).await? {
+            return Ok(());
+        }
+        if self.is_attaching { self.follow_log(task).await } else { self.print_log(task).await }
+    }
+
+    async fn print_saved(&self, task: &LogTask) -> anyhow::Result<()> {
+        let _turn = self.saved_turn.lock().await;
+        let fetched = FetchedOutput::fetch(self.master, task, true, &std::env::temp_dir()).await;
+        if !fetched.as_ref().is_ok_and(|fetched| !fetched.is_cut) {
+            self.is_cut.set(true);
+        }
+        let (fetched, mut output) = (fetched?, self.task_output(task));
+        let mut buffer = vec![0; SAVED_PART_BYTES];
+        for file in LogFile::ALL {
+            let Some(path) = fetched.path(file) else { continue };
+            let mut saved = std::fs::File::open(path)?;
+            while let length @ 1.. = saved.read(&mut buffer)? {
+                self.write_lines(&mut output, vec![(file, buffer[..length].to_vec())]).await?;
+            }
+        }
+        self.write_rest(&mut output).await?;
+        ensure!(!fetched.is_cut, CUT_REASON);
+        Ok(())
+    }
+
+    /// Prints the log of a task that has no recording for this client.
+    async fn follow_log(&self, task: &LogTask) -> anyhow::Result<()> {
+        let only = if self.guard.borrow().admits(&task.id) { None } else { Some(LogFile::Stderr) };
+        let followed = tokio::select! {
+            followed = logs::follow_task(self.master, self.output, &task.id, only) => followed,
+            () = self.wait_for_replacement(task) => return Err(anyhow!("its agent is not responding")),
+        };
+        if followed.has_stdout {
+            self.guard.borrow_mut().add_printed(&task.id);
+        }
+        followed.result
     }
 
     /// Prints the end of the log of an init container or a sidecar. Standard output is for the command alone.
@@ -395,8 +531,7 @@ impl RunPrinter<'_> {
         Ok(())
     }
 
-    /// Prints the spool of a task to its end. Returns false if the task has none.
-    async fn print_spool(&self, task: &LogTask) -> anyhow::Result<bool> {
+    fn task_output<'t>(&self, task: &'t LogTask) -> TaskOutput<'t> {
         let format = |file| {
             let format = LineFormat::new(self.output, task, file);
             // All output of Slurm's `srun` comes from one instance.
@@ -408,20 +543,18 @@ impl RunPrinter<'_> {
             format.with_name(name, names.iter().position(|known| known == name).unwrap_or(0))
         };
         let formats = LogFile::ALL.map(format);
-        let mut output = TaskOutput {
-            task,
-            decoder: OutputDecoder::default(),
-            formats,
-            incomplete_lines: Default::default(),
-        };
+        TaskOutput { task, decoder: OutputDecoder::default(), formats, incomplete_lines: Default::default() }
+    }
+
+    /// Prints the spool of a task to its end. Returns false if the task has none.
+    async fn print_spool(&self, task: &LogTask) -> anyhow::Result<bool> {
+        let mut output = self.task_output(task);
         let progress = SpoolProgress { position: Cell::new(0), is_due: Notify::new() };
         let read = tokio::select! {
             read = self.read_spool(&mut output, &progress) => read,
             never = self.confirm(task, &progress) => never,
         };
-        let rest =
-            LogFile::ALL.map(|file| (file, std::mem::take(&mut output.incomplete_lines[file as usize])));
-        self.write(&output, rest.into(), true).await?;
+        self.write_rest(&mut output).await?;
         if progress.position.get() > 0 {
             self.master.text_now(&spool_path(task, RELEASED, false)).await;
         }
@@ -468,6 +601,10 @@ impl RunPrinter<'_> {
             };
             match refusal(&error).map(|refused| refused.status) {
                 Some(StatusCode::CONFLICT | StatusCode::NOT_FOUND) if position == 0 => return Ok(false),
+                // The recording was dropped, and the log has what is left.
+                Some(StatusCode::UNPROCESSABLE_ENTITY) if position == 0 && self.is_attaching => {
+                    return Ok(false);
+                }
                 Some(status) if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
                     return Err(error);
                 }
@@ -505,19 +642,35 @@ impl RunPrinter<'_> {
                     LogFrame::Gap => return Err(anyhow!("a part of it was dropped")),
                     LogFrame::End => return Ok(true),
                 };
-                let mut parts = output.decoder.decode(&data);
-                for (file, data) in &mut parts {
-                    if !output.formats[*file as usize].is_verbatim() {
-                        *data = take_lines(&mut output.incomplete_lines[*file as usize], data);
-                    }
-                }
-                self.write(output, parts, false).await?;
+                let parts = output.decoder.decode(&data);
+                self.write_lines(output, parts).await?;
                 if progress.position.replace(position) / CONFIRMED_BYTES != position / CONFIRMED_BYTES {
                     progress.is_due.notify_one();
                 }
             }
         }
         Ok(false)
+    }
+
+    /// Writes output of a task, except the beginnings of lines that need their end.
+    async fn write_lines(
+        &self,
+        output: &mut TaskOutput<'_>,
+        mut parts: Vec<(LogFile, Vec<u8>)>,
+    ) -> anyhow::Result<()> {
+        for (file, data) in &mut parts {
+            if !output.formats[*file as usize].is_verbatim() {
+                *data = take_lines(&mut output.incomplete_lines[*file as usize], data);
+            }
+        }
+        self.write(output, parts, false).await
+    }
+
+    /// Writes the lines that a task has left without an end.
+    async fn write_rest(&self, output: &mut TaskOutput<'_>) -> anyhow::Result<()> {
+        let rest =
+            LogFile::ALL.map(|file| (file, std::mem::take(&mut output.incomplete_lines[file as usize])));
+        self.write(output, rest.into(), true).await
     }
 
     /// Writes output of a task. A very long line with a prefix is only broken if output of another task comes between its parts.
@@ -529,6 +682,13 @@ impl RunPrinter<'_> {
     ) -> anyhow::Result<()> {
         let (mut open_lines, id, mut texts) = (self.open_lines.lock().await, &output.task.id, Vec::new());
         for (file, data) in parts {
+            if file == LogFile::Stdout && !data.is_empty() {
+                let mut guard = self.guard.borrow_mut();
+                if !guard.admits(id) {
+                    continue;
+                }
+                guard.add_printed(id);
+            }
             let (format, open, mut text) =
                 (&output.formats[file as usize], &mut open_lines[file as usize], Vec::new());
             if format.is_verbatim() {

@@ -23,8 +23,7 @@ pub struct SizeChange {
 }
 
 impl RunInfo {
-    /// Returns the ranks of the instances that an elastic run has had, and did not have at its latest start. What they have left is
-    /// from the middle of its work.
+    /// Returns the ranks of the instances that an elastic run has had, and did not have at its latest start.
     pub fn removed_ranks(&self) -> Range<u32> {
         let started = self.sizes.iter().rfind(|size| size.instances > 0);
         let last = started.map_or(0, |size| size.first_rank + size.instances);
