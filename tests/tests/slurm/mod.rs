@@ -139,6 +139,11 @@ fn a_job_is_warned_and_requeued_and_unsupported_options_submit_nothing() -> anyh
     on_gantry(include_str!("lifecycle.sh")).map(drop)
 }
 
+#[test]
+fn srun_passes_its_input_on_and_run_does_not_take_it_for_empty() -> anyhow::Result<()> {
+    on_gantry(include_str!("input.sh")).map(drop)
+}
+
 /// Runs a command on the socket of the first master, until it succeeds.
 fn administer(cluster: &SeparateMachines, line: &str) -> anyhow::Result<String> {
     wait_until(line, || {

@@ -33,6 +33,9 @@ pub enum SlurmVerb {
         /// Makes the program of 0.5 fail, which knows one task only.
         #[arg(long)]
         steps: bool,
+        /// Makes the program of 0.7 fail, which passes no input on.
+        #[arg(long)]
+        input: bool,
     },
     /// Become a process of a job, with SLURM_TASK_PID.
     #[command(hide = true)]

@@ -5,12 +5,15 @@ mod array;
 mod command_job;
 mod dependents;
 mod interactive;
+mod passed_input;
+mod repeated_output;
 pub mod results;
 pub mod run;
 pub mod run_output;
 mod run_watch;
 pub mod slurm;
 pub mod waiting;
+mod waiting_input;
 
 use anyhow::{Context, bail, ensure};
 use api::{CallerInfo, JobInfo, RunDetails, RunTaskInfo, UsedInfo};

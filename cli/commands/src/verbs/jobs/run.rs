@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use api::{CallerInfo, Rejections, RunDetails, RunParameters, RunPhase};
 use base::cold::ColdCollect;
 use base::ids::RunId;
@@ -18,10 +18,11 @@ use system::tasks::spawn_blocking;
 
 use super::command_job::job_of;
 use super::results::{report_saved, saves_files, skipped_note, unresumed_note, unsaved_options};
-use super::run_output::{self, FollowedRun};
+use super::run_output::{self, FollowedRun, MustStop};
 use super::run_watch::RunWatch;
 use super::waiting::wait_for_start;
-use super::{array, dependents, print_answer, read_job, require_own_group};
+use super::waiting_input::{WRITER_START, WaitingInput};
+use super::{array, dependents, passed_input, print_answer, read_job, require_own_group};
 use crate::args::{Output, RunArgs};
 use crate::changing::definition::SourcedDefinition;
 use crate::changing::uploads::files::LocalFiles;
@@ -41,11 +42,61 @@ use crate::output::terminal;
 const LAST_OUTPUT_MAX: Duration = Duration::from_secs(10);
 /// Time for the signal of Ctrl-C to arrive after the reader of the output has gone: it ends the reader as well.
 const INTERRUPT_DELAY_MAX: Duration = Duration::from_millis(100);
+/// How a command gets data instead of through its standard input.
+const INPUT_ADVICE: &str = "To read a file, ship it: clusterctl run --workdir DIRECTORY -- sh -c 'COMMAND <FILE'. \
+                            If the command needs no input, add </dev/null";
+
+/// What becomes of this program's standard input.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RunInput {
+    /// The command finds its input empty.
+    Empty,
+    /// Data waits there for the caller, so a command that reads its input gets an error.
+    Withheld,
+    /// It goes to the supervisor of a Slurm job.
+    Passed,
+}
 
 /// Starts a run, prints its output, and returns its exit code. Ctrl-C, SIGTERM and the end of the terminal stop the run, and
 /// then end this program. When only the reader of the output has gone, the run of a job that is kept goes on.
 pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyhow::Result<ExitCode> {
-    let ended = save_and_run(master, output, args).await;
+    let files = [args.file.as_deref(), args.array.each_line.as_deref()];
+    let is_input_read =
+        files.into_iter().flatten().any(|file| ["-", "/dev/stdin", "/dev/fd/0"].contains(&file));
+    if args.task.tty || is_input_read {
+        return run_with_input(master, output, args, RunInput::Empty).await;
+    }
+    let input = match WaitingInput::find(WRITER_START) {
+        WaitingInput::Own => bail!("the command would not get this standard input. {INPUT_ADVICE}"),
+        WaitingInput::Shared => RunInput::Withheld,
+        WaitingInput::None => RunInput::Empty,
+    };
+    let code = run_with_input(master, output, args, input).await?;
+    if WaitingInput::find(Duration::ZERO) == WaitingInput::Own {
+        terminal::print_error(&format!("the command has not got this standard input. {INPUT_ADVICE}"));
+        return Ok(if code == ExitCode::SUCCESS { ExitCode::FAILURE } else { code });
+    }
+    if input == RunInput::Withheld && code != ExitCode::SUCCESS && has_shell(args) {
+        terminal::print_error(&format!(
+            "Standard input is left to the calling script, so reading it is an error for the command. {INPUT_ADVICE}"
+        ));
+    }
+    Ok(code)
+}
+
+/// Whether the run is of a command that the agent's shell starts.
+fn has_shell(args: &RunArgs) -> bool {
+    !args.command.is_empty() && args.image.is_none()
+}
+
+/// Like [`run`], for a caller that has decided about the input.
+pub(super) async fn run_with_input(
+    master: &MasterClient,
+    output: Output,
+    args: &RunArgs,
+    input: RunInput,
+) -> anyhow::Result<ExitCode> {
+    let ended = save_and_run(master, output, args, input).await;
     if let (Err(error), Some(name)) = (&ended, &args.name)
         && has_status(error, StatusCode::FORBIDDEN)
     {
@@ -54,7 +105,12 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
     ended
 }
 
-async fn save_and_run(master: &MasterClient, output: Output, args: &RunArgs) -> anyhow::Result<ExitCode> {
+async fn save_and_run(
+    master: &MasterClient,
+    output: Output,
+    args: &RunArgs,
+    input: RunInput,
+) -> anyhow::Result<ExitCode> {
     // The run must be stopped even if the reader of the output has gone.
     crate::host::ended_by_signal::continue_when_unread();
     if let Some(file) = args.results.collect_to.as_ref().filter(|path| path.exists() && !path.is_dir()) {
@@ -104,7 +160,7 @@ async fn save_and_run(master: &MasterClient, output: Output, args: &RunArgs) -> 
             !args.detach || args.results.collect.iter().all(|path| kept().any(|kept| path.starts_with(kept))),
             "--job leaves the job as it is, so with --no-wait its `results.paths` must have what --collect names"
         );
-        return run_to_end(master, output, args, &job).await;
+        return run_to_end(master, output, args, &job, input).await;
     }
     let mut from_file = None;
     let mut job = match &args.file {
@@ -150,13 +206,16 @@ async fn save_and_run(master: &MasterClient, output: Output, args: &RunArgs) -> 
     }
     files.upload(master).await?;
     LocalImages::of(args.push, false).handle(master, &job).await?;
-    let mut ended = run_to_end(master, output, args, &job).await;
+    let mut ended = run_to_end(master, output, args, &job, input).await;
     if let Some(definition) = &from_file {
         ended = ended.map_err(|error| definition.locate(error));
     }
     // After other errors the run may go on.
     let ends_run = |error: &anyhow::Error| {
-        error.is::<NotStarted>() || error.is::<EndedBySignal>() || error.is::<Unwritable>()
+        error.is::<NotStarted>()
+            || error.is::<EndedBySignal>()
+            || error.is::<Unwritable>()
+            || error.is::<MustStop>()
     };
     let is_over = ended.as_ref().err().is_none_or(ends_run);
     // Removing the job would delete a checkpoint, or results that may not have arrived.
@@ -250,6 +309,7 @@ async fn run_to_end(
     output: Output,
     args: &RunArgs,
     job: &Value,
+    input: RunInput,
 ) -> anyhow::Result<ExitCode> {
     // One listener for all steps: it also reports an interrupt that comes while a step ends.
     let mut interrupts = StopSignals::listen()?;
@@ -269,7 +329,7 @@ async fn run_to_end(
             }
         }
     }
-    let started = start(master, job, args, &mut interrupts).await;
+    let started = start(master, job, args, input, &mut interrupts).await;
     let StartedRun { answer, signal } = started.map_err(|error| match refusal(&error) {
         Some(refused) => anyhow::Error::new(NotStarted(refused.to_string())),
         None => error,
@@ -292,7 +352,7 @@ async fn run_to_end(
         return Ok(ExitCode::SUCCESS);
     }
     let following = async {
-        let ended = follow(master, output, args, job, &run).await?;
+        let ended = follow(master, output, args, job, &run, input).await?;
         if (saves_files(job) || may_differ)
             && report_saved(master, &run, &ended.ended, &unsaved_options(args)).await
             && ended.ended.status() != RunPhase::Success
@@ -315,6 +375,11 @@ async fn run_to_end(
                         let interrupted = tokio::time::timeout(INTERRUPT_DELAY_MAX, interrupts.received()).await;
                         interrupted.map_err(|_| EndedBySignal::UNREAD)?
                     }
+                    Err(error) if error.is::<MustStop>() => {
+                        let stopped = stop(master, &run).await;
+                        stopped.with_context(|| format!("{error}; {run} may still run, and `clusterctl stop {run}` ends it"))?;
+                        return Err(error);
+                    }
                     Err(error) if is_temporary(args) && error.is::<Unwritable>() => return Err(error),
                     Err(error) => {
                         return Err(error.context(format!("{run} may still run; `clusterctl stop {run}` ends it")));
@@ -327,13 +392,8 @@ async fn run_to_end(
             signal
         }
     };
-    let path = format!("{}/actions/stop", run_path(&run));
     tokio::select! {
-        stopped = master.execute(Method::POST, &path, None) => match stopped {
-            // It has ended by itself meanwhile.
-            Err(error) if error.has_status(StatusCode::NOT_FOUND) => {}
-            stopped => stopped?,
-        },
+        stopped = stop(master, &run) => stopped?,
         _ = interrupts.received() => return Err(signal.into()),
     }
     if following.is_terminated() {
@@ -342,7 +402,7 @@ async fn run_to_end(
     // Tasks say at their end what they have saved, for example.
     let ending = async {
         if let Ok(Ok(ended)) = tokio::time::timeout(LAST_OUTPUT_MAX, following).await {
-            collect::collect(master, &args.results, &ended.last_tasks).await;
+            collect::collect(master, &args.results, &run, &ended.last_tasks).await;
         }
     };
     tokio::select! {
@@ -350,6 +410,14 @@ async fn run_to_end(
         _ = interrupts.received() => {}
     }
     Err(signal.into())
+}
+
+async fn stop(master: &MasterClient, run: &RunId) -> anyhow::Result<()> {
+    match master.execute(Method::POST, &format!("{}/actions/stop", run_path(run)), None).await {
+        // It has ended by itself meanwhile.
+        Err(error) if error.has_status(StatusCode::NOT_FOUND) => Ok(()),
+        stopped => Ok(stopped?),
+    }
 }
 
 /// Collects the results of a run that has ended, follows its dependents, and returns the exit code.
@@ -362,7 +430,7 @@ async fn finish(
 ) -> anyhow::Result<ExitCode> {
     let is_collected = tokio::select! {
         biased;
-        is_collected = collect::collect(master, &args.results, &followed.last_tasks) => is_collected,
+        is_collected = collect::collect(master, &args.results, run, &followed.last_tasks) => is_collected,
         signal = interrupts.received() => {
             terminal::print_error("interrupted; not all results were collected");
             return Err(signal.into());
@@ -389,12 +457,32 @@ struct StartedRun {
     signal: Option<EndedBySignal>,
 }
 
+/// Returns the definition that the run brings along; `None` if it is that of the saved job.
+fn definition_of_run(job: &Value, args: &RunArgs, input: RunInput) -> Option<Value> {
+    if args.job.is_some() {
+        return None;
+    }
+    let mut definition = job.clone();
+    if input == RunInput::Withheld && has_shell(args) {
+        // As under `nohup`, the input is open for writing only.
+        definition["run"]["cmd"] = format!("exec 0>/dev/null; {}", text(job["run"]["cmd"].as_str())).into();
+    }
+    // The job of a file is saved as it is written, but nobody reads the output of this run yet.
+    if args.detach && args.file.is_some() && job["results"].is_null() {
+        definition["results"] = json!({});
+    }
+    // A colleague may save a job of the same name before the run starts.
+    let may_be_replaced = args.name.is_some() || args.file.is_some();
+    (may_be_replaced || definition != *job).then_some(definition)
+}
+
 /// Starts a run. An interrupt does not end the request, since the run may have started, and only the answer says which run has to
 /// be stopped. A second interrupt ends the request.
 async fn start(
     master: &MasterClient,
     job: &Value,
     args: &RunArgs,
+    input: RunInput,
     interrupts: &mut StopSignals,
 ) -> anyhow::Result<StartedRun> {
     let query = match (args.array.failed, args.detach) {
@@ -402,8 +490,7 @@ async fn start(
         (false, false) => "?attach=true",
         (false, true) => "",
     };
-    // A colleague may save a job of the same name before this request arrives.
-    let definition = (args.name.is_some() || args.file.is_some()).then(|| job.clone());
+    let definition = definition_of_run(job, args, input);
     let job = job_id(job)?;
     let path = format!("/v1/jobs/{job}/runs{query}");
     let parameters = Some(json!(RunParameters { definition, ..parameters_of(args) }))
@@ -430,6 +517,7 @@ async fn follow(
     args: &RunArgs,
     job: &Value,
     run: &RunId,
+    input: RunInput,
 ) -> anyhow::Result<FollowedRun> {
     let (watch, ()) = tokio::join!(RunWatch::open(master, run), master.discover_masters());
     let mut watch = watch?;
@@ -440,8 +528,13 @@ async fn follow(
     if watch.run.array.is_some() {
         return array::follow(master, output, Some(args), watch).await;
     }
-    let followed = run_output::follow(master, output, job, watch).await;
-    if followed.as_ref().is_err_and(|error| error.is::<Unwritable>()) {
+    let followed = tokio::select! {
+        followed = run_output::follow(master, output, job, watch) => followed,
+        Err(error) = passed_input::send(master, run), if input == RunInput::Passed => {
+            Err(MustStop(format!("the job is stopped, because its input was not passed on: {error:#}")).into())
+        }
+    };
+    if followed.as_ref().is_err_and(|error| error.is::<Unwritable>() || error.is::<MustStop>()) {
         run_output::release(master, run).await;
     }
     followed

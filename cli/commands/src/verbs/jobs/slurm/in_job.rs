@@ -26,6 +26,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::nodes::{Allocation, NOT_STARTED};
 use crate::args::slurm::SLURM_COMMANDS;
 use crate::host::shell::quote;
+use crate::verbs::jobs::passed_input::{self, INPUT_VARIABLE};
 
 const DIRECTORY_VARIABLE: &str = "GANTRY_SLURM_DIR";
 /// Exists once the job has asked to be requeued. The other files with numbers as names are the process ids of steps.
@@ -288,6 +289,9 @@ fn start(launch: &ScriptLaunch, job: &OwnJob) -> anyhow::Result<tokio::process::
     }
     enter(&launch.directory)?;
     let mut command = command(&as_task(&words)?, &job.variables, &launch.files, launch.input.as_deref())?;
+    if std::env::var_os(INPUT_VARIABLE).is_some() {
+        command.stdin(passed_input::receive(&job.directory)?);
+    }
     if job.variables.contains_key("SLURM_RESTART_COUNT") {
         // The masters start a run with several machines again after any eviction.
         let may_restart = !job.variables.contains_key(NO_REQUEUE) || job.variables["SLURM_NNODES"] == "1";

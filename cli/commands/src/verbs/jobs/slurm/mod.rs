@@ -24,7 +24,8 @@ use slurm::submission::NO_REQUEUE;
 use slurm::values::WarningSignal;
 
 use self::lookups::{Ended, IDS_IN_QUERY_MAX, list, require_own, resending, site};
-use super::run;
+use super::run::{self, RunInput};
+use super::waiting_input;
 use crate::args::slurm::{ControlAction, SlurmCommand, SlurmVerb};
 use crate::args::{Cli, ClientArgs, Output, Verb};
 use crate::output::terminal;
@@ -133,11 +134,17 @@ async fn srun_outside(master: &MasterClient, line: &[String]) -> anyhow::Result<
     if options.pty {
         return allocation::with_terminal(master, options).await;
     }
-    let (job, _) = submit::Submitter::at(master).await?.create(&options, None).await?;
+    // Other values of --input name a file that the job reads.
+    let is_input_for_tasks =
+        options.input.as_deref().is_none_or(|to| to == "all" || to.parse::<usize>().is_ok());
+    let mut submitter = submit::Submitter::at(master).await?;
+    submitter.passes_input = is_input_for_tasks && !waiting_input::is_at_end();
+    let input = if submitter.passes_input { RunInput::Passed } else { RunInput::Empty };
+    let (job, _) = submitter.create(&options, None).await?;
     let Verb::Run(args) = Cli::try_parse_from(["clusterctl", "run", "--job", job.as_str()])?.verb else {
         unreachable!()
     };
-    run::run(master, Output::Table, &args).await
+    run::run_with_input(master, Output::Table, &args, input).await
 }
 
 /// Answers the question for a user's accounts. There are none, which tools take to mean that any `--account` will do.

@@ -1,5 +1,6 @@
 //! Submits jobs: `sbatch`, and the jobs of `srun` and `salloc`.
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
@@ -11,6 +12,7 @@ use slurm::options::{ArrayElement, SubmitOptions};
 use slurm::rows::{RowFilter, SlurmState, rows_of};
 use slurm::site::Site;
 use slurm::submission::{SubmitOrigin, job_at};
+use spec::app::EnvValue;
 use spec::job::{Job, JobArray};
 use uuid::Uuid;
 
@@ -20,6 +22,7 @@ use crate::host::text_file;
 use crate::lookups::cluster::{require_0_5, require_0_6};
 use crate::lookups::jobs::{ended_runs, run_path};
 use crate::output::terminal;
+use crate::verbs::jobs::passed_input::INPUT_VARIABLE;
 use crate::verbs::jobs::run_watch::RunWatch;
 
 /// Indexes of an array with several machines. Each is a job of its own.
@@ -91,6 +94,8 @@ pub(super) struct Submitter<'a> {
     master: &'a MasterClient,
     site: Site,
     origin: SubmitOrigin,
+    /// Whether this program sends its standard input to the job.
+    pub(super) passes_input: bool,
 }
 
 impl<'a> Submitter<'a> {
@@ -108,7 +113,7 @@ impl<'a> Submitter<'a> {
             variables,
             nonce: 0,
         };
-        Ok(Self { master, site, origin })
+        Ok(Self { master, site, origin, passes_input: false })
     }
 
     /// Translates a submission into a job with a new id.
@@ -150,6 +155,14 @@ impl<'a> Submitter<'a> {
         let mask = rustix::process::umask(rustix::fs::Mode::RWXO);
         rustix::process::umask(mask);
         job.run.cmd = job.run.cmd.take().map(|command| format!("umask {:03o}; {command}", mask.bits()));
+
+        if self.passes_input {
+            job.run.env.insert(INPUT_VARIABLE.to_owned(), EnvValue::Plain("1".to_owned()));
+            // A supervisor of 0.7 would give the job an empty input, and has to fail instead. A terminal is rarely read.
+            if !std::io::stdin().is_terminal() {
+                job.run.cmd = job.run.cmd.take().map(|command| format!("{command} --input"));
+            }
+        }
 
         let document = serde_json::to_value(&job)?;
         match resending(async |_| master.execute(Method::POST, "/v1/jobs", Some(&document)).await).await {
