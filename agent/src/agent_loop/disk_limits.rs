@@ -36,7 +36,7 @@ impl AgentLoop {
             return;
         }
         let limited = self.core.disk_limits_mib().map(|(task, mib)| (task.clone(), mib));
-        let (sandboxes, limited) = (self.disk.sandboxes().clone(), limited.collect::<Vec<_>>());
+        let (disk, limited) = (self.disk.clone(), limited.collect::<Vec<_>>());
         if limited.is_empty() {
             return;
         }
@@ -46,8 +46,9 @@ impl AgentLoop {
             let Ok(mut next) = next.try_lock() else { return };
             let began = Instant::now();
             for (task, limit_mib) in limited {
-                let sandbox = sandboxes.path(&task);
-                report_excess(&events, task, &sandbox, limit_mib);
+                let sandbox = disk.sandboxes().path(&task);
+                let files_bytes = disk.volumes().bytes_of_files(&task, limit_mib.saturating_mul(MIB));
+                report_excess(&events, task, &sandbox, files_bytes, limit_mib);
             }
             *next = Some(Instant::now() + pause.max(began.elapsed() * PAUSE_FACTOR));
         });
@@ -107,11 +108,19 @@ fn excess(usage: DiskUsage, limit_bytes: u64, limit_mib: u64) -> Option<String> 
     usage.is_too_deep.then_some(too_deep)
 }
 
-/// Reports the sandbox if it breaks its limit. Logs do not count as far as the agent rotates them.
-fn report_excess(events: &Sender<AgentEvent>, task: TaskId, sandbox: &Path, limit_mib: u64) {
+/// Reports the sandbox if it breaks its limit. Logs do not count as far as the agent rotates them. The task's writable
+/// `files` outside the sandbox, which take `files_bytes`, count.
+fn report_excess(
+    events: &Sender<AgentEvent>,
+    task: TaskId,
+    sandbox: &Path,
+    files_bytes: u64,
+    limit_mib: u64,
+) {
     let limit = limit_mib.saturating_mul(MIB).saturating_add(log::allowed_bytes(sandbox));
     match ConfinedDir::open(sandbox).and_then(|sandbox| sandbox.disk_usage(limit)) {
-        Ok(usage) => {
+        Ok(mut usage) => {
+            usage.bytes = usage.bytes.saturating_add(files_bytes);
             if let Some(reason) = excess(usage, limit, limit_mib) {
                 // If the agent loop has ended, the next agent measures again.
                 let _ = events.blocking_send(AgentEvent::DiskLimitExceeded(task, reason));

@@ -403,7 +403,10 @@ impl AgentLoop {
         let mut shared_volumes = self.disk.volumes().shared_directories(&request.shared_volumes);
         let index = request.identity.as_ref().map_or(0, |identity| identity.index);
         shared_volumes.iter_mut().for_each(|place| place.instance = index);
-        let kept_files = request.app.keep_changed_files.then(|| self.disk.volumes().files_of(&request.task));
+        let kept_files = match request.runtime {
+            RuntimeKind::Docker => Some(self.disk.volumes().files_of(&request.task)),
+            RuntimeKind::Process | RuntimeKind::Hollow => None,
+        };
         shared_volumes.iter_mut().for_each(|place| place.is_confined = is_confined);
         let LaunchRequest { task, runtime: kind, app, host_ports, devices, has_data, image, .. } = request;
         if kind == RuntimeKind::Process {

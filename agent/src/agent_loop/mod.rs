@@ -51,7 +51,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tracing::{debug, info, warn};
 
 pub use hollow_agents::run_many;
-pub use remove_tasks::remove_everything;
+pub use remove_tasks::{Afterwards, remove_everything};
 pub use runtime_registry::RuntimeRegistry;
 
 use crate::agent_loop::timer::WakeupTimer;
@@ -224,7 +224,7 @@ async fn run_with(
     };
     if options.kill_tasks_on_exit {
         ingress_supervisor::stop(disk.root()).await;
-        remove_tasks::remove_all_tasks(&registry, &disk).await;
+        remove_tasks::remove_all_tasks(&registry, &disk, Afterwards::Kept).await;
         network::remove(&options, registry.get(RuntimeKind::Docker)).await;
     }
     ended

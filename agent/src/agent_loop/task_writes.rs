@@ -1,6 +1,6 @@
 //! Looks for changes in the `files` of tasks, and saves anonymous volumes before their containers are removed.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
 use super::AgentLoop;
 use crate::storage::data_dir::DataDir;
 use crate::storage::volumes::copy_calls::on_disk;
-use crate::task::Runtime;
+use crate::task::{Runtime, WrittenVolume};
 
 /// Shortest pause between two reviews, in durations of one: they take at most 2 % of the time.
 const PAUSE_FACTOR: u32 = 50;
@@ -26,7 +26,7 @@ pub(super) struct FilesReview {
 }
 
 impl AgentLoop {
-    /// Compares the files of tasks with what they were, if the last review was long enough ago.
+    /// Compares the files of tasks with what they were, and deletes expired copies, if the last review was long enough ago.
     pub(super) fn review_task_files(&self) {
         let shared: Arc<Mutex<FilesReview>> = self.files_review.clone();
         let Ok(last) = self.files_review.try_lock() else { return };
@@ -37,6 +37,7 @@ impl AgentLoop {
             last.found.iter().filter(|task| self.core.runtime_of(task).is_none()).cloned().collect();
         let disk = self.disk.clone();
         let socket = self.options.docker_socket.clone();
+        let headroom = self.options.gc_disk_headroom;
         // A review that a hung disk holds up must not be waited for when the agent ends.
         let reviewing = std::thread::Builder::new().name("task-files".to_owned()).spawn(move || {
             let Ok(mut review) = shared.lock() else { return };
@@ -47,6 +48,11 @@ impl AgentLoop {
                 {
                     warn!(%task, %error, "looking for changed files failed; it will be tried again");
                 }
+            }
+            if let Err(error) =
+                disk.volumes().delete_expired(system::clock::now(), headroom, socket.as_deref())
+            {
+                warn!(%error, "deleting an expired copy failed; it will be tried again");
             }
             review.next_at = Some(Instant::now() + (began.elapsed() * PAUSE_FACTOR));
         });
@@ -69,7 +75,8 @@ pub(super) async fn keep_volume(
     Ok(TransferBody::default())
 }
 
-/// Sets those volumes of an ended task aside.
+/// Sets aside the anonymous volumes of an ended task: those that were asked for, and all to which it has written. Every removal of
+/// a container whose data may be wanted comes after this.
 pub(super) async fn save_volumes(
     runtime: &dyn Runtime,
     disk: &Arc<DataDir>,
@@ -79,7 +86,18 @@ pub(super) async fn save_volumes(
         return Ok(());
     }
     let asked = task.clone();
-    for (path, name) in on_disk(disk, move |disk| disk.volumes().anonymous_to_keep(&asked)).await? {
+    let requested = on_disk(disk, move |disk| {
+        // Without the time the copy only stays a little longer. A full disk must not keep containers from being removed.
+        let _if_there_is_room = disk.volumes().note_end(&asked);
+        disk.volumes().anonymous_to_keep(&asked)
+    })
+    .await?;
+    for volume in runtime.written_volumes(task).await.map_err(io::Error::other)? {
+        if !requested.contains_key(&volume.path) {
+            save_written(runtime, disk, task, volume).await?;
+        }
+    }
+    for (path, name) in requested {
         let at = TaskPath { task: task.clone(), path };
         let Some(archive) = runtime.read_anonymous_volume(&at).await? else { continue };
         let disk = disk.clone();
@@ -90,4 +108,33 @@ pub(super) async fn save_volumes(
             .await?;
     }
     Ok(())
+}
+
+/// Tries the ways to make a copy of a volume, from the cheapest on.
+async fn save_written(
+    runtime: &dyn Runtime,
+    disk: &Arc<DataDir>,
+    task: &TaskId,
+    volume: WrittenVolume,
+) -> io::Result<()> {
+    let at = TaskPath { task: task.clone(), path: volume.path.clone() };
+    let (owner, moved) = (task.clone(), volume.clone());
+    if on_disk(disk, move |disk| disk.volumes().take_image_volume(&owner, &moved)).await? {
+        return Ok(());
+    }
+
+    let Some(archive) = runtime.read_anonymous_volume(&at).await? else { return Ok(()) };
+    let (target, owner, unpacked) = (disk.clone(), task.clone(), volume.clone());
+    let unpacking =
+        archive.read_by(move |mut input| target.volumes().unpack_image_volume(&owner, &unpacked, &mut input));
+    match unpacking.await {
+        Err(error) if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            warn!(%task, path = at.path, %error, "unpacking a volume failed, so it is set aside as an archive");
+        }
+        result => return result,
+    }
+
+    let Some(archive) = runtime.read_anonymous_volume(&at).await? else { return Ok(()) };
+    let disk = disk.clone();
+    archive.read_by(move |mut input| disk.volumes().store_image_volume(&at.task, &volume, &mut input)).await
 }

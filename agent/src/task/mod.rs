@@ -204,6 +204,19 @@ impl Resolvers {
     }
 }
 
+/// An anonymous volume of a container, such as a `VOLUME` of its image, to which its task has written.
+#[derive(Clone, Debug)]
+pub struct WrittenVolume {
+    /// Its path in the container.
+    pub path: String,
+    /// Where the Engine says that it is, if the agent may move it from there.
+    pub directory: Option<PathBuf>,
+    /// When the container was created.
+    pub started_at: Timestamp,
+    /// When it ended.
+    pub ended_at: Timestamp,
+}
+
 /// A task as its runtime reports it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ObservedTask {
@@ -518,6 +531,11 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// Returns a tar archive of the anonymous volume at a path, also of an ended task; `None` if there is none.
     async fn read_anonymous_volume(&self, _at: &TaskPath) -> TransferResult<Option<TransferBody>> {
         Ok(None)
+    }
+
+    /// Returns the anonymous volumes to which an ended task has written. [`Self::remove`] deletes them.
+    async fn written_volumes(&self, _task: &TaskId) -> Result<Vec<WrittenVolume>, RuntimeError> {
+        Ok(Vec::new())
     }
 
     /// Loads an image that was pushed to the cluster. `archive` is only awaited if the image is not on this machine.

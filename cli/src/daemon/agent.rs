@@ -34,7 +34,8 @@ pub fn default_log_filter(args: &AgentArgs) -> &'static str {
 /// Runs an agent until a stop signal arrives. Its tasks keep running.
 pub async fn run(args: AgentArgs) -> anyhow::Result<ExitCode> {
     if args.remove_tasks {
-        agent::agent_loop::remove_everything(options(args, Vec::new())?).await?;
+        agent::agent_loop::remove_everything(options(args, Vec::new())?, agent::agent_loop::Afterwards::Kept)
+            .await?;
         return Ok(ExitCode::SUCCESS);
     }
     args.hold_level.into_iter().for_each(agent::held_level::hold);

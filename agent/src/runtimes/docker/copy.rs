@@ -160,7 +160,7 @@ async fn stat(engine: &ApiVersion, at: &TaskPath, path: &Path) -> TransferResult
     found.ok_or_else(|| TransferError::Refused(format!("{}: Docker does not describe it", at.path)))
 }
 
-fn query(path: &Path) -> String {
+pub(super) fn query(path: &Path) -> String {
     format!("path={}", utf8_percent_encode(&path.to_string_lossy(), NON_ALPHANUMERIC))
 }
 

@@ -42,6 +42,7 @@ mod unseen_exits;
 mod usage;
 mod volume_parts;
 mod volumes;
+mod written_volumes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
@@ -79,7 +80,7 @@ use super::task_meter::TaskMeter;
 use crate::runtimes::cgroup::{Cgroup, UsageReading};
 use crate::task::{
     ContainerNetwork, ExecSession, Exit, FilesUser, ImageArchive, LaunchSpec, LogStream, ObservedTask,
-    ProgressFn, RunStatus, Runtime, RuntimeError, Signal,
+    ProgressFn, RunStatus, Runtime, RuntimeError, Signal, WrittenVolume,
 };
 
 /// Maximum number of containers that are inspected at the same time when the agent recovers its tasks.
@@ -385,6 +386,7 @@ impl DockerRuntime {
         }
         let mut body = create_body(launch, &self.data_dir_id, &self.publish_on)?;
         volume_parts::apply(launch, create::host(&mut body))?;
+        written_volumes::mark_scratch(&launch.app, &mut body);
         create::limit_processes(&mut body, task_processes_max());
         container::unless_silent(&mut silence, self.check_login(launch)).await?;
         container::unless_silent(&mut silence, mesos::adapt(&self.images, &launch.app, &mut body)).await?;
@@ -597,6 +599,10 @@ impl Runtime for DockerRuntime {
 
     async fn read_anonymous_volume(&self, at: &TaskPath) -> TransferResult<Option<TransferBody>> {
         copy::read_anonymous_volume(&self.exec_transport.version, at).await
+    }
+
+    async fn written_volumes(&self, task: &TaskId) -> Result<Vec<WrittenVolume>, RuntimeError> {
+        self.find_written_volumes(task).await
     }
 
     async fn files_user(&self, launch: &LaunchSpec) -> Result<Option<FilesUser>, RuntimeError> {

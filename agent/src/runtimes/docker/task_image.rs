@@ -131,12 +131,15 @@ impl DockerRuntime {
     }
 }
 
-/// Returns the paths of a container's anonymous volumes, which Docker names with 64 hexadecimal digits.
+/// Returns the paths of a container's anonymous volumes.
 pub(super) fn anonymous_volumes(mounts: Option<Vec<MountPoint>>) -> impl Iterator<Item = String> {
+    mounts.into_iter().flatten().filter(is_anonymous).filter_map(|mount| mount.destination)
+}
+
+/// Docker names an anonymous volume with 64 hexadecimal digits.
+pub(super) fn is_anonymous(mount: &MountPoint) -> bool {
     let is_generated = |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let anonymous =
-        mounts.into_iter().flatten().filter(move |mount| mount.name.as_deref().is_some_and(is_generated));
-    anonymous.filter_map(|mount| mount.destination)
+    mount.name.as_deref().is_some_and(is_generated)
 }
 
 /// Explains a failed pull of a pinned image. With the containerd image store, even an image that no registry has ever had is

@@ -49,6 +49,11 @@ impl Volumes {
         Ok(VolumeInventory { copies, is_disk_short })
     }
 
+    /// Whether any copy may have something in it.
+    pub(crate) fn has_data(&self) -> io::Result<bool> {
+        Ok(self.inventory(0.0)?.copies.iter().any(|copy| !is_empty(&self.root.join(&copy.directory))))
+    }
+
     /// Returns the directory of a copy in the inventory.
     pub(crate) fn listed(&self, name: &str) -> io::Result<PathBuf> {
         let directory = self.root.join(name);
@@ -113,6 +118,7 @@ impl Volumes {
         if read_label(directory).is_incomplete {
             return Err(io::Error::other("the copy is incomplete: download it to save single files"));
         }
+        super::image_volumes::rename_for(directory, names)?;
         let is_there =
             |name: &&String| fs::symlink_metadata(directory.join(name)).is_ok_and(|found| found.is_dir());
         if let Some(name) = names.iter().find(|name| !is_there(name)) {

@@ -11,6 +11,7 @@ pub(crate) mod copy_calls;
 mod emptied;
 pub(crate) mod freezer;
 pub(crate) mod host_paths;
+mod image_volumes;
 pub(crate) mod mirror_calls;
 mod mirrors;
 mod open_files;

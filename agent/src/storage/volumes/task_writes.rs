@@ -1,7 +1,7 @@
 //! Keeps what tasks write outside their volumes, as copies that are set aside.
 //!
-//! With `keepChangedFiles`, a task's writable `files` are in such a copy from the start, so no cleanup of sandboxes can reach them.
-//! The copy is listed once they have changed, and otherwise deleted when the task is gone.
+//! A task's writable `files` outside its sandbox are in such a copy from the start, so no cleanup of sandboxes can reach them. The
+//! copy is listed once they have changed, and otherwise deleted when the task is gone.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,10 +9,12 @@ use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use base::ids::{TaskId, TreeId};
+use base::time::Timestamp;
 use blobs::{ScanMode, Tree};
 use serde::{Deserialize, Serialize};
 use spec::task::volumes::VolumeKey;
-use spec::wire::volume_copies::{CopyLabel, ReleaseGround, TaskWrites};
+use spec::wire::volume_copies::{CopyLabel, EndedWriter, ReleaseGround, TaskWrites};
+use system::clock::now;
 use system::files;
 
 use super::archive;
@@ -32,6 +34,10 @@ struct Watch {
     files: BTreeMap<String, (String, TreeId)>,
     /// By the same: the names under which anonymous Docker volumes are set aside.
     volumes: BTreeMap<String, String>,
+    /// When it got its `files`; `None` if an agent before 0.8 has started it, whose copies don't expire.
+    started_at: Option<Timestamp>,
+    /// When its container was removed.
+    ended_at: Option<Timestamp>,
 }
 
 impl Volumes {
@@ -56,8 +62,9 @@ impl Volumes {
         }
         let directory = self.files_of(task);
         if watch.files.is_empty() {
+            watch.started_at = Some(now());
             self.save_watch(&watch)?;
-            self.label_writes(task, "", Vec::new())?;
+            self.label_writes(task, "", Vec::new(), None)?;
             files::make_dir(&directory, files::PRIVATE)?;
         }
         write(&directory)?;
@@ -84,20 +91,48 @@ impl Volumes {
     ) -> io::Result<()> {
         let directory = self.files_of(task);
         if let Some(TaskWrites { paths: known, .. }) = read_label(&directory).writes {
-            let changed = self.watch_of(task)?.files.into_iter().filter(|(path, (name, first))| {
+            let watch = self.watch_of(task)?;
+            let ended = match watch.started_at {
+                Some(started_at) if is_gone => Some(EndedWriter {
+                    started_at,
+                    ended_at: watch.ended_at.unwrap_or_else(now),
+                    is_volume: false,
+                }),
+                _ => None,
+            };
+            let changed = watch.files.into_iter().filter(|(path, (name, first))| {
                 !is_gone && known.contains(path)
                     || !blobs::scan(&directory.join(name), ScanMode::Plain)
                         .is_ok_and(|found| content_of(&found.tree) == *first)
             });
             let paths: Vec<String> = changed.map(|(path, _)| path).collect();
             if is_gone && paths.is_empty() {
-                self.label_writes(task, "", paths)?;
+                self.label_writes(task, "", paths, None)?;
                 self.release(&directory, ReleaseGround::Redundant, docker_socket)?;
             } else if is_gone || paths != known {
-                self.label_writes(task, "", paths)?;
+                self.label_writes(task, "", paths, ended)?;
             }
         }
         if is_gone { fs::remove_file(self.watch_path(task)) } else { Ok(()) }
+    }
+
+    /// Returns the bytes of a task's files that count toward its `disk`, as far as they are within `bytes_max`. An upgrade of the
+    /// agent must end no task, so those that an earlier release has started have none.
+    pub(crate) fn bytes_of_files(&self, task: &TaskId, bytes_max: u64) -> u64 {
+        if !self.watch_of(task).is_ok_and(|watch| watch.started_at.is_some()) {
+            return 0;
+        }
+        let usage = ConfinedDir::open(&self.files_of(task)).and_then(|copy| copy.disk_usage(bytes_max));
+        usage.unwrap_or_default().bytes
+    }
+
+    /// Notes that the container of a task is about to be removed.
+    pub(crate) fn note_end(&self, task: &TaskId) -> io::Result<()> {
+        let watch = self.watch_of(task)?;
+        if watch.files.is_empty() {
+            return Ok(());
+        }
+        self.save_watch(&Watch { ended_at: Some(now()), ..watch })
     }
 
     /// Notes that the anonymous Docker volume at `path` is to be set aside under `name`.
@@ -120,26 +155,32 @@ impl Volumes {
         name: &str,
         archive: &mut dyn Read,
     ) -> io::Result<()> {
-        let directory = self.label_writes(task, name, Vec::new())?;
+        let directory = self.label_writes(task, name, Vec::new(), None)?;
         // An earlier attempt may have left a part. The container still has all of it.
         ConfinedDir::open(&self.root)?.remove_tree(directory.file_name().unwrap_or_default())?;
         files::make_dir(&directory, files::PRIVATE)?;
         let top = path.rsplit('/').next().unwrap_or_default();
         archive::unpack(archive, &directory, &[top.to_owned()])?;
         fs::rename(directory.join(top), directory.join(name))?;
-        self.label_writes(task, name, vec![path.to_owned()])?;
+        self.label_writes(task, name, vec![path.to_owned()], None)?;
         let mut watch = self.watch_of(task)?;
         watch.volumes.remove(path);
         self.save_watch(&watch)
     }
 
-    fn label_writes(&self, task: &TaskId, part: &str, paths: Vec<String>) -> io::Result<PathBuf> {
+    pub(super) fn label_writes(
+        &self,
+        task: &TaskId,
+        part: &str,
+        paths: Vec<String>,
+        ended: Option<EndedWriter>,
+    ) -> io::Result<PathBuf> {
         let key = key_of(task, part);
         let directory = self.path(&key);
         // The leader then has it measured again.
         locked(&self.contents).remove(&directory);
         let writes = Some(TaskWrites { task: task.clone(), paths });
-        self.write_label(&directory, &CopyLabel { key: Some(key), writes, ..CopyLabel::default() })?;
+        self.write_label(&directory, &CopyLabel { key: Some(key), writes, ended, ..CopyLabel::default() })?;
         Ok(directory)
     }
 
@@ -149,9 +190,13 @@ impl Volumes {
 
     fn watch_of(&self, task: &TaskId) -> io::Result<Watch> {
         match fs::read(self.watch_path(task)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                Ok(Watch { task: task.clone(), files: BTreeMap::new(), volumes: BTreeMap::new() })
-            }
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Watch {
+                task: task.clone(),
+                files: BTreeMap::new(),
+                volumes: BTreeMap::new(),
+                started_at: None,
+                ended_at: None,
+            }),
             stored => Ok(serde_json::from_slice(&stored?)?),
         }
     }
@@ -163,7 +208,7 @@ impl Volumes {
     }
 }
 
-fn key_of(task: &TaskId, part: &str) -> VolumeKey {
+pub(super) fn key_of(task: &TaskId, part: &str) -> VolumeKey {
     let member = format!("{}.{}.{}{part}", task.instance.uuid, task.incarnation, task.container());
     VolumeKey { owner: format!("files:{}", task.instance.owner.path()), member }
 }

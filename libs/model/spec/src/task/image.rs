@@ -76,7 +76,7 @@ pub struct TaskImage {
     pub hashes: ImageHashes,
     /// `None` if Docker runs no health check in the container.
     pub health: Option<ImageHealth>,
-    /// The path of a `VOLUME` of the image that no volume of the app covers. Its data is deleted with the task.
+    /// The path of a `VOLUME` of the image that no volume of the app covers. Each task starts without its earlier data.
     pub anonymous_volume: Option<String>,
 }
 

@@ -9,6 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::task::volumes::VolumeKey;
 
+/// Days for which an agent keeps what an ended task of an app has written outside its volumes. That outlasts a holiday.
+pub const APP_COPY_DAYS: u64 = 30;
+/// The same for a task of a run, whose results stay as long.
+pub const RUN_COPY_DAYS: u64 = 7;
+
 /// Every copy on an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -71,9 +76,36 @@ pub struct CopyLabel {
     pub is_promoted: bool,
     /// Set if it has the files of one task, rather than volumes.
     pub writes: Option<TaskWrites>,
+    /// Set once that task has ended. Only such a copy expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended: Option<EndedWriter>,
     /// Set if it has what a mirror had in volumes that have become empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub emptied: Option<EmptiedVolumes>,
+}
+
+impl CopyLabel {
+    /// Returns when the agent deletes the copy at the latest; `None` if it does not.
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        let days = if self.is_of_run() { RUN_COPY_DAYS } else { APP_COPY_DAYS };
+        Some(self.ended?.ended_at.plus_seconds(days * 86_400))
+    }
+
+    /// Whether it has what a task of a run has written outside its volumes.
+    pub fn is_of_run(&self) -> bool {
+        self.writes.as_ref().is_some_and(|writes| writes.task.run().is_some())
+    }
+}
+
+/// The life of a task that has left a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndedWriter {
+    /// When it got the files.
+    pub started_at: Timestamp,
+    /// When it ended.
+    pub ended_at: Timestamp,
+    /// Whether the copy is one directory, that of a `VOLUME` of its image, and so can become a volume.
+    pub is_volume: bool,
 }
 
 /// The volumes that one snapshot has emptied.
@@ -116,6 +148,8 @@ pub enum ReleaseGround {
     Superseded,
     /// The state does not name it.
     Unclaimed,
+    /// An ended task has left it, and its time is over. The agent finds that out itself.
+    Expired,
 }
 
 impl StoredCopy {

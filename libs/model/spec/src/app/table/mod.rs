@@ -120,7 +120,7 @@ app_fields! {
     /// Number of tasks; 0 suspends the app.
     4 instances "instances": always u32 = 1, read count, stored plain, shown One(Integer), after "tty";
     also ip_address: Option<RawIpAddress> = |app| app.optional("ipAddress", network::ip_address);
-    /// If a task changes its copy of `files` at an absolute target, that copy is set aside until a person deletes it.
+    /// Has no effect: a copy of `files` at an absolute target that a task has changed is always set aside.
     63 keep_changed_files "keepChangedFiles": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
         after "sharedVolumes[].perInstance", extension Run;
     /// A running task that fails its health checks gets no traffic, but is not replaced.
