@@ -30,13 +30,13 @@ pub enum RuntimeArg {
 #[derive(Debug, Args)]
 pub struct DevArgs {
     /// Keep the cluster in this directory, so that the next start continues with it; its tasks keep running
-    /// when this process exits. Without it all data is temporary, and the tasks and the data are removed on
-    /// exit.
+    /// when this process exits. Without it the tasks end on exit, and the cluster is kept only if they have written
+    /// to volumes.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Stop every task of the cluster in --data-dir, remove the directory, and exit. The cluster must not be
-    /// running.
-    #[arg(long, requires = "data_dir")]
+    /// Stop every task of the cluster in --data-dir, or of the one that the next start would continue with, delete its
+    /// data, and exit. The cluster must not be running.
+    #[arg(long)]
     pub remove: bool,
     /// Address of the REST API.
     #[arg(long, default_value = "127.0.0.1:8080", value_name = "IP:PORT")]

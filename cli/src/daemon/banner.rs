@@ -98,7 +98,7 @@ fn tasks(runtimes: &Runtimes) -> String {
 
 fn how_it_ends(data_dir: &DevDataDir) -> String {
     if data_dir.temporary {
-        return "Ctrl-C stops the cluster and removes everything that it started.\n".to_owned();
+        return "Ctrl-C stops the cluster and its tasks. If they have written to volumes, the next start continues with them.\n".to_owned();
     }
     format!(
         "Ctrl-C stops the cluster; its tasks keep running and are recovered at the next start. To end them, \
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn the_banner_says_how_to_reach_and_remove_the_cluster() {
         let usual = said(DEFAULT_HTTP, true);
-        assert!(usual.contains("removes everything") && !usual.contains("CLUSTERCTL_MASTER"), "{usual}");
+        assert!(usual.contains("and its tasks") && !usual.contains("CLUSTERCTL_MASTER"), "{usual}");
         assert!(usual.contains("pages  http://127.0.0.1:8080/ui\n"), "{usual}");
         assert!(usual.contains("apps   http://APP.localhost:7080\n"), "{usual}");
         assert!(usual.contains("processes (no Docker at /s)"), "{usual}");

@@ -1,12 +1,15 @@
-//! The data directory of a `clusterctl dev` cluster: creates it, and removes it together with the cluster's
-//! tasks.
+//! The data directory of a `clusterctl dev` cluster: creates it, and removes it together with the cluster's tasks.
+//!
+//! Without `--data-dir` the directory is temporary, unless tasks leave data in it. It is then kept, and the next `dev` with the same
+//! port continues with it, as it does with that of a cluster that was killed. So it is in a place that outlasts a reboot.
 
 use std::fs::{File, TryLockError};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use agent::agent_loop::{Afterwards, remove_everything};
 use agent::options::AgentOptions;
 use agent::runtimes::docker::{DockerRuntime, remove_if_denied};
 use agent::sandbox::ConfinedDir;
@@ -26,27 +29,31 @@ const ENGINE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// Name of the first master's directory. The names for other masters end with a number.
 const MASTER_DIR: &str = "master";
 
+/// A file in a temporary directory that says which later cluster continues with it.
+const HEIR_FILE: &str = "heir";
+/// A file that is in it while the cluster is stopped in good order.
+const KEPT_FILE: &str = "kept";
+
 /// The data directory of a dev cluster.
 #[derive(Debug)]
 pub struct DevDataDir {
     /// The directory.
     pub path: PathBuf,
-    /// Whether the directory is removed when the cluster ends.
+    /// Whether the directory is removed when the cluster ends, unless its tasks have left data.
     pub temporary: bool,
     /// Marks a temporary directory as in use, until the process ends in any way.
     pub(super) _lock: Option<File>,
 }
 
 impl DevDataDir {
-    /// Creates the given directory, or a temporary one in `parent`.
-    pub fn open(given: Option<&Path>, parent: &Path) -> anyhow::Result<Self> {
-        let (dir, temporary) = match given {
-            Some(dir) => (dir.to_owned(), false),
-            None => {
-                let (process, random) = (std::process::id(), Uuid::new_v4().as_fields().0);
-                (parent.join(format!("{TEMPORARY_PREFIX}{process}-{random:08x}")), true)
-            }
-        };
+    /// Creates the given directory. Otherwise takes the one in `parent` that the last cluster with this REST `port` has left, or
+    /// creates a temporary one there.
+    pub fn open(given: Option<&Path>, parent: &Path, port: u16) -> anyhow::Result<Self> {
+        let temporary = given.is_none();
+        let dir = given.map(Path::to_owned).or_else(|| left_dir(parent, port)).unwrap_or_else(|| {
+            let (process, random) = (std::process::id(), Uuid::new_v4().as_fields().0);
+            parent.join(format!("{TEMPORARY_PREFIX}{process}-{random:08x}"))
+        });
         files::make_dir(&dir, files::TRAVERSABLE)
             .with_context(|| format!("cannot create the data directory {}", dir.display()))?;
         // Container labels and sandboxes contain the path, so every way to write it must give the same one.
@@ -54,7 +61,28 @@ impl DevDataDir {
             dir.canonicalize().with_context(|| format!("cannot use the data directory {}", dir.display()))?;
         let lock = temporary.then(|| lock(&dir)).transpose();
         let lock = lock.with_context(|| format!("cannot lock the data directory {}", dir.display()))?;
+        let _unless_it_is_new = std::fs::remove_file(dir.join(KEPT_FILE));
+        if temporary {
+            std::fs::write(dir.join(HEIR_FILE), heir(port))
+                .with_context(|| format!("cannot write to {}", dir.display()))?;
+        } else {
+            // No other cluster may take a directory that a person has named.
+            let _unless_it_was_never_temporary = std::fs::remove_file(dir.join(HEIR_FILE));
+        }
         Ok(Self { path: dir, temporary, _lock: lock })
+    }
+
+    /// Ends every task of the cluster, which must not be running. Returns whether tasks have left data, and then marks the
+    /// directory as kept.
+    pub async fn end_tasks(&self) -> anyhow::Result<bool> {
+        let mut has_data = false;
+        for agent in cluster_dirs(&self.path)?.iter().filter(|path| !is_master(path)) {
+            has_data |= remove_everything(options_of(agent), Afterwards::Resumed).await?;
+        }
+        if has_data {
+            std::fs::write(self.path.join(KEPT_FILE), "")?;
+        }
+        Ok(has_data)
     }
 
     /// Returns the data directory of a master, counted from 0. The first one has the same name however many
@@ -81,10 +109,35 @@ impl DevDataDir {
 pub async fn temporary_parent() -> PathBuf {
     let connecting = tokio::time::timeout(ENGINE_TIMEOUT, DockerRuntime::is_snap_at(None));
     let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_dir());
-    match home {
-        Some(home) if connecting.await == Ok(true) => home.join("snap/docker/common"),
+    let lasting = match home {
+        Some(home) if connecting.await == Ok(true) => return home.join("snap/docker/common"),
+        _ if std::env::var_os("TMPDIR").is_some() => None,
+        // The tasks of root may run as other users, who cannot enter its home.
+        _ if geteuid().is_root() => Some(PathBuf::from("/var/lib/gantry-dev")),
+        home => home.map(|home| home.join(".local/state/gantry")),
+    };
+    match lasting {
+        Some(parent) if std::fs::DirBuilder::new().recursive(true).mode(0o755).create(&parent).is_ok() => {
+            parent
+        }
         _ => std::env::temp_dir(),
     }
+}
+
+/// Identifies the clusters that continue one another. Several people may start theirs as root.
+fn heir(port: u16) -> String {
+    format!("{port} {}\n", std::env::var("HOME").unwrap_or_default())
+}
+
+/// Returns the directory in `parent` that the last cluster with this REST port has left.
+pub fn left_dir(parent: &Path, port: u16) -> Option<PathBuf> {
+    let is_heir =
+        |dir: &PathBuf| std::fs::read_to_string(dir.join(HEIR_FILE)).is_ok_and(|text| text == heir(port));
+    unused_dirs(parent).find(is_heir)
+}
+
+fn options_of(agent_dir: &Path) -> AgentOptions {
+    AgentOptions::new(Vec::new(), agent_dir.to_owned(), IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
 /// Ends every task of the cluster in `dir`, which must not be running, and removes the directories of its
@@ -101,12 +154,14 @@ pub async fn remove_any(dir: &Path) -> anyhow::Result<()> {
     let dirs = cluster_dirs(dir)?;
     // The masters' logs are removed last: while one exists, an interrupted removal can be repeated.
     for path in dirs.iter().filter(|path| !is_master(path)) {
-        let options = AgentOptions::new(Vec::new(), path.clone(), IpAddr::V4(Ipv4Addr::LOCALHOST));
-        agent::agent_loop::remove_everything(options).await?;
+        remove_everything(options_of(path), Afterwards::Deleted).await?;
         remove_all(path).await?;
     }
     for master in dirs.iter().filter(|path| is_master(path)) {
         remove_all(master).await?;
+    }
+    for name in [HEIR_FILE, KEPT_FILE] {
+        let _if_it_is_there = std::fs::remove_file(dir.join(name));
     }
     if let Err(error) = std::fs::remove_dir(dir) {
         warn!(dir = %dir.display(), %error, "data directory not removed: it holds other files, or removing \
@@ -163,13 +218,18 @@ fn lock(dir: &Path) -> io::Result<File> {
 /// Returns the temporary data directories in `parent` that killed clusters of this user left behind. Tasks of such a
 /// cluster may still run, so `dev` names the directory when it starts.
 pub fn abandoned_dirs(parent: &Path) -> Vec<PathBuf> {
+    unused_dirs(parent).filter(|dir| !dir.join(KEPT_FILE).exists()).collect()
+}
+
+/// Returns the temporary data directories of this user in `parent` whose clusters don't run.
+fn unused_dirs(parent: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).filter(|path| is_abandoned(path)).collect()
+    entries.map(|entry| entry.path()).filter(|path| is_unused(path))
 }
 
 /// The process id in the name does not tell whether the cluster runs: the id stays in use until the parent process has waited for
 /// the killed one, and another process may have it later.
-fn is_abandoned(path: &Path) -> bool {
+fn is_unused(path: &Path) -> bool {
     let has_name = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(TEMPORARY_PREFIX));
     let is_own = || path.symlink_metadata().is_ok_and(|found| found.uid() == geteuid().as_raw());
     // A cluster locks its directory before it creates others in it.

@@ -1,5 +1,5 @@
-//! `clusterctl dev`: runs masters and agents in one process. Without a data directory it removes all tasks
-//! and files when it ends.
+//! `clusterctl dev`: runs masters and agents in one process. Without a data directory it ends all tasks
+//! when it ends, and removes its files unless they have left data.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -42,8 +42,13 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a whole cluster until a stop signal arrives, or removes one.
 pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
-    if let (true, Some(dir)) = (args.remove, &args.data_dir) {
-        data_dir::remove(dir).await?;
+    if args.remove {
+        let dir = match &args.data_dir {
+            Some(dir) => dir.clone(),
+            None => data_dir::left_dir(&data_dir::temporary_parent().await, args.http.port())
+                .context("no stopped cluster with this --http port has left data: nothing was removed")?,
+        };
+        data_dir::remove(&dir).await?;
         terminal::announce(&format!("{} is removed, and all tasks of the cluster are ended", dir.display()));
         return Ok(ExitCode::SUCCESS);
     }
@@ -54,11 +59,17 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     ingress_flags::of_dev(&args)?;
     let mut stop = StopSignals::listen()?;
     let temporary_parent = data_dir::temporary_parent().await;
-    warn_about_abandoned(&temporary_parent);
-    let data_dir = DevDataDir::open(args.data_dir.as_deref(), &temporary_parent)?;
+    let data_dir = DevDataDir::open(args.data_dir.as_deref(), &temporary_parent, args.http.port())?;
+    warn_about_abandoned(&temporary_parent, &data_dir);
+    if data_dir.temporary && data_dir.master_count() > 0 {
+        terminal::announce(&format!(
+            "continuing with the apps and the data of the last cluster. To start afresh, stop this one and run `{}`",
+            removal_command(&data_dir.path)
+        ));
+    }
     let ended = run_cluster(&args, ports, &data_dir, &mut stop).await;
     if data_dir.temporary {
-        remove_temporary(&data_dir).await;
+        end_temporary(&data_dir).await;
     }
     ended.and_then(|()| stop.daemon_result())
 }
@@ -170,25 +181,39 @@ fn has_ingress(args: &DevArgs) -> bool {
     ingress_flags::of_dev(args).is_ok_and(|choice| choice != IngressChoice::Off)
 }
 
-fn warn_about_abandoned(parent: &Path) {
-    for dir in data_dir::abandoned_dirs(parent) {
-        let dir = quote(&dir.display().to_string());
+fn removal_command(dir: &Path) -> String {
+    format!("clusterctl dev --data-dir {} --remove", quote(&dir.display().to_string()))
+}
+
+fn warn_about_abandoned(parent: &Path, own: &DevDataDir) {
+    for dir in data_dir::abandoned_dirs(parent).iter().filter(|dir| **dir != own.path) {
         warn!(
-            "a cluster was killed and may have left tasks: `clusterctl dev --data-dir {dir} --remove` ends them"
+            "a cluster was killed and may have left tasks: `{}` ends them, and deletes their data",
+            removal_command(dir)
         );
     }
 }
 
-async fn remove_temporary(data_dir: &DevDataDir) {
-    let dir = data_dir.path.display();
+/// Ends the tasks, and removes the directory unless they have left data in it.
+async fn end_temporary(data_dir: &DevDataDir) {
+    let (dir, removal) = (data_dir.path.display(), removal_command(&data_dir.path));
     // A cluster that could not start has no agent and no tasks, and another one may run beside it.
     if data_dir.agent_dir(0).is_dir() {
         // Tasks get some seconds to end.
-        terminal::announce(&format!("ending the tasks of this cluster and removing its data in {dir}"));
+        terminal::announce("ending the tasks of this cluster");
     }
-    if let Err(error) = data_dir::remove_any(&data_dir.path).await {
-        let dir = quote(&dir.to_string());
-        error!("{error:#}; try again with `clusterctl dev --data-dir {dir} --remove`");
+    match data_dir.end_tasks().await {
+        Ok(true) => terminal::announce(&format!(
+            "What they have written is kept in {dir}, and the next `clusterctl dev` continues with it. To delete it:\n  {removal}"
+        )),
+        Ok(false) => {
+            if let Err(error) = data_dir::remove_any(&data_dir.path).await {
+                error!("{error:#}; try again with `{removal}`");
+            }
+        }
+        Err(error) => error!(
+            "{error:#}; the next `clusterctl dev` continues with the cluster, and `{removal}` deletes it"
+        ),
     }
 }
 

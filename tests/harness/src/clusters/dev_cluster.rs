@@ -57,6 +57,8 @@ pub struct DevCluster {
     /// The socket of the first master if the cluster is protected: there its user needs neither TLS nor a token.
     pub socket: Option<PathBuf>,
     _ports: Option<ClaimedPorts>,
+    /// Where a cluster without a data directory creates one, which it keeps if its tasks have written data.
+    temporary: Option<tempfile::TempDir>,
 }
 
 impl DevCluster {
@@ -70,8 +72,13 @@ impl DevCluster {
         command.args(["--http", &http.to_string(), "--dns", &dns.to_string()]).args(&options.more);
         let ports = options.claim_ports()?;
         command.args(ports.iter().map(|ports| format!("--ports={ports}")));
+        let mut temporary = None;
         if let Some(dir) = &options.data_dir {
             command.arg("--data-dir").arg(dir);
+        } else {
+            let parent = temporary.insert(tempfile::tempdir()?).path();
+            std::fs::set_permissions(parent, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+            command.env("TMPDIR", parent);
         }
         let own_filter = std::env::var("GANTRY_LOG").unwrap_or_else(|_| "info".to_owned());
         command.env("GANTRY_LOG", options.log_filter.unwrap_or(&own_filter));
@@ -83,7 +90,8 @@ impl DevCluster {
         }
         // Ctrl-C must reach only this program, which then stops the cluster cleanly.
         let daemon = Daemon::start(command.process_group(0), &scratch.join("clusterctl.log"))?;
-        let mut cluster = Self { daemon, clusterctl, http, dns, socket: socket.clone(), _ports: ports };
+        let mut cluster =
+            Self { daemon, clusterctl, http, dns, socket: socket.clone(), _ports: ports, temporary };
         cluster.daemon.wait_until("the cluster to come up", || {
             let agents = exchange(http, socket.as_deref(), "GET", "/v2/agents", &[])?.success()?;
             ensure!(agents["agents"][0]["presence"] == "connected", "{agents}");
@@ -142,6 +150,12 @@ impl Drop for DevCluster {
     fn drop(&mut self) {
         if let Err(error) = self.daemon.stop() {
             eprintln!("cannot stop a test cluster: {error:#}");
+        }
+        let (Some(parent), Some(programs)) = (&self.temporary, self.clusterctl.parent()) else { return };
+        for kept in std::fs::read_dir(parent.path()).into_iter().flatten().flatten() {
+            if let Err(error) = remove_dev_cluster(programs, &kept.path()) {
+                eprintln!("cannot remove a test cluster, its tasks may still run: {error:#}");
+            }
         }
     }
 }
