@@ -1,6 +1,7 @@
 //! Tests that no copy of a volume is deleted unless a person names it, on machines that share no files.
 
 mod database;
+mod image_volumes;
 mod last_copy;
 mod protection;
 mod released;

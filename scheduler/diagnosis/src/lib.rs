@@ -7,6 +7,7 @@ pub mod alerts;
 pub mod app_address;
 pub mod changes;
 pub mod forecast;
+pub mod image_volumes;
 pub mod limits;
 pub mod measured;
 pub mod outcome;

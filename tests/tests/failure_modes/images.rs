@@ -98,17 +98,6 @@ fn replacements_and_rollbacks_run_the_image_that_their_version_ran() -> anyhow::
 }
 
 #[test]
-fn a_volume_of_the_image_that_the_app_does_not_keep_is_a_warning() -> anyhow::Result<()> {
-    let image =
-        TestImage::with("actor", "volume", &["CMD [\"sleep\"]".to_owned(), "VOLUME /data".to_owned()])?;
-    let mut setup = DevSetup::new("docker")?;
-    let cluster = setup.start()?;
-    let printed = deploy(&setup, &cluster, &image)?;
-    ensure!(printed.contains("VOLUME /data, whose data is deleted"), "{printed}");
-    Ok(())
-}
-
-#[test]
 fn an_image_that_fails_its_check_stops_a_release_if_the_old_one_passed_and_is_a_warning_otherwise()
 -> anyhow::Result<()> {
     let (sick, healthy) =

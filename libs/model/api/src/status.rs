@@ -145,7 +145,7 @@ described_objects! {
         /// the same DNS name.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub warnings: Vec<String>,
-        /// What a rollback has not brought back, a missing secret, and the image's failing `HEALTHCHECK` or anonymous `VOLUME`.
+        /// What a rollback has not brought back, a missing secret, the image's failing `HEALTHCHECK`, and writes that are set aside.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub task_warnings: Vec<String>,
         /// What keeps the app from running as it is defined, the most important cause first.

@@ -3,6 +3,7 @@
 use state::{Presence, State, VolumeTransferKind, short_task};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
+use crate::image_volumes;
 use crate::measured::volume_copies::SetAsideCopy;
 use crate::reasons::ProblemReason;
 
@@ -39,10 +40,21 @@ fn of_transfers(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
 }
 
 /// Names the newest of the copies that hold what tasks of an app have written outside their volumes.
-pub fn changed_files(copies: &[SetAsideCopy], app: &str) -> Option<ProblemReason> {
+pub fn changed_files(state: &State, copies: &[SetAsideCopy], app: &str) -> Option<ProblemReason> {
     let own = copies.iter().filter(|copy| copy.owner_name() == app);
     let mut changed = own.filter_map(|copy| Some((copy, copy.stored.label.writes.as_ref()?)));
     let (copy, writes) = changed.next()?;
+    if let Some(until) = copy.stored.label.expires_at()
+        && image_volumes::landing(state, copy).is_some()
+    {
+        let path = writes.paths.concat();
+        return Some(ProblemReason::LeftImageVolume {
+            copy: copy.id(),
+            path,
+            until,
+            others: changed.count(),
+        });
+    }
     Some(ProblemReason::ChangedFiles {
         copy: copy.id(),
         paths: writes.paths.clone(),
@@ -57,7 +69,9 @@ fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let is_in_reach = |copy: &SetAsideCopy| {
             view.state.agents.get(&copy.agent).is_some_and(|agent| agent.presence != Presence::Lost)
         };
-        let waiting = || copies.iter().filter(|copy| copy.expires_at.is_none() && is_in_reach(copy));
+        // Every run may leave one, and none is expected to go on with it.
+        let is_waiting = |copy: &&SetAsideCopy| copy.expires_at.is_none() && !copy.stored.label.is_of_run();
+        let waiting = || copies.iter().filter(is_waiting).filter(|copy| is_in_reach(copy));
         let (severity, first) =
             waiting().map(|copy| (severity(copy), copy)).min_by_key(|(severity, _)| *severity)?;
         let copy = first.id();
@@ -67,7 +81,7 @@ fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let reason = match first.volume {
             _ if first.is_offered => ProblemReason::CopyOffered { copy, host, written_at },
             _ if first.stored.label.writes.is_some() => {
-                changed_files(&Vec::from_iter(waiting().cloned()), first.owner_name())?
+                changed_files(view.state, &Vec::from_iter(waiting().cloned()), first.owner_name())?
             }
             _ if let Some(emptied) = first.stored.label.emptied.clone() => {
                 let command = command_to_recover(view.state, first, emptied.is_whole);
@@ -98,6 +112,8 @@ fn command_to_recover(state: &State, copy: &SetAsideCopy, is_whole: bool) -> Str
 fn severity(copy: &SetAsideCopy) -> Severity {
     match &copy.stored.label.emptied {
         _ if copy.is_offered => Severity::Critical,
+        // Many tasks keep only caches there, and the copy goes by itself.
+        _ if copy.stored.label.writes.is_some() => Severity::Notice,
         Some(emptied) if emptied.bytes < EMPTIED_WARNING_BYTES => Severity::Notice,
         _ => Severity::Warning,
     }

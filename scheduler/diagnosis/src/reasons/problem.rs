@@ -326,6 +326,12 @@ pub enum ProblemReason {
     )]
     ChangedFiles { copy: String, paths: Vec<String>, others: usize },
     #[error(
+        "what a task wrote to the VOLUME {path} of its image is set aside, at most until {until}{}; to do: if you need it, \
+         `clusterctl volumes use {copy}` restarts the app with it, in a volume that lasts",
+        more_copies(*.others)
+    )]
+    LeftImageVolume { copy: String, path: String, until: Timestamp, others: usize },
+    #[error(
         "its volume {} has become empty, and the files that the mirror had are kept on {host}{}; to do: if you need them, run \
          `{command}`. Otherwise, `clusterctl volumes remove {copy}` deletes them",
         .names.join(" and "),

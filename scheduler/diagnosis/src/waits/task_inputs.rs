@@ -1,4 +1,4 @@
-//! Words for what tasks take from outside their definitions: the `HEALTHCHECK` and `VOLUME` of an image, secrets, and what a
+//! Words for what tasks take from outside their definitions: the `HEALTHCHECK` of an image, secrets, and what a
 //! rollback leaves as it is.
 
 use state::{AppEntry, State, Unrestored};
@@ -30,13 +30,6 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
              `upgradeStrategy.imageHealthCheck` to false to ignore it"
         )
     });
-    let inputs = entry.inputs_of(entry.app.config_version());
-    let anonymous = inputs.and_then(|inputs| inputs.anonymous_volume.as_ref()).map(|path| {
-        format!(
-            "its image declares the VOLUME {path}, whose data is deleted with each task. To keep it, mount a persistent \
-             volume there"
-        )
-    });
     let nowhere = (entry.app.per_agent && entry.app.instances == 0).then(|| {
         "it runs nowhere: no available agent meets its constraints and has the role and runtime that it needs. \
          `clusterctl agents` lists the agents"
@@ -63,7 +56,6 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
         .chain(nowhere)
         .chain(apart)
         .chain(failing)
-        .chain(anonymous)
         .chain(super::network::network_warning(state, &entry.app))
         .chain(missing_secret(state, entry).map(|reason| reason.to_string()))
         .collect()

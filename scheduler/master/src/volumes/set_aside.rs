@@ -39,6 +39,20 @@ pub fn refresh(cluster: &MasterContext) {
     review(cluster);
 }
 
+/// Like [`refresh`], but first gives agents a moment to measure the copies that have just been set aside. A client that looks for
+/// earlier data would otherwise find none.
+pub async fn settle(cluster: &MasterContext) {
+    let is_awaited = |copy: &SetAsideCopy| {
+        copy.stored.content.is_none() && cluster.observed_conditions().silent_seconds(&copy.agent).is_none()
+    };
+    let measured = async {
+        while review(cluster).1.iter().any(is_awaited) {
+            sleep(5 * INVENTORY_PAUSE).await;
+        }
+    };
+    let _measured_or_late = timeout(INVENTORY_TIMEOUT, measured).await;
+}
+
 /// Tries all releases, and returns the last failure.
 pub(super) async fn release_all(
     cluster: &MasterContext,

@@ -1,6 +1,7 @@
 //! Proposes changes of apps and groups. A change is computed from the current state and proposed together with the
 //! versions that it was computed from; if one of them has changed meanwhile, it is computed again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use base::ids::{AppId, DeploymentId, GroupId, TaskId};
 use base::time::Timestamp;
 use diagnosis::changes::deployment_conflicts::{LockHolder, LockedChange};
 use diagnosis::changes::{data_warnings, removal_warnings};
+use diagnosis::image_volumes;
 use diagnosis::waits::{blocked_upgrade, may_be_blocked, network_warning};
 use master::context::CommandError;
 use planner::placement::PlanOptions;
@@ -107,16 +109,48 @@ fn computed_command<T>(
     let command = api.cluster.requested(changes.into_command(force));
     check_step_count(&state, &command)?;
     check_fewer_members(&state, &command)?;
+    if api.cluster.requester().is_some_and(|by| !by.overrides_protection) {
+        check_data_stays(&state, &command)?;
+    }
     if api.cluster.expects_marathon() {
         state.check_without_resizing(&command)?;
     }
     Ok(ComputedCommand { command, is_scaling, state, value })
 }
 
-/// Refuses a number of members that would stop the majority of the present ones, which may alone have the last writes.
+/// Refuses new definitions that leave the data of an app behind, or its protection.
+fn check_data_stays(state: &State, command: &Command) -> ApiResult<()> {
+    if state.volumes.is_empty() || is_rollback(command) {
+        return Ok(());
+    }
+    let Some(deploy) = state.resolved_deploy(command) else { return Ok(()) };
+    match data_warnings::refusal(state, &deploy.put) {
+        None => Ok(()),
+        Some(reason) => Err(ApiError::conflict(format!(
+            "{reason}. Nothing was changed. To do it anyway, add --override-protection, or the header {}: true",
+            api::OVERRIDE_PROTECTION
+        ))),
+    }
+}
+
+fn is_rollback(command: &Command) -> bool {
+    matches!(command.change(), Command::Group(GroupCommand::Deploy(change))
+        if matches!(change.request, GroupRequest::ReturnApps | GroupRequest::RollBack { .. }))
+}
+
+/// Refuses a number of members that would stop the majority of the present ones, which may alone have the last writes,
+/// and new members before a client can see that earlier ones have left data.
 fn check_fewer_members(state: &State, command: &Command) -> ApiResult<()> {
     let deploy = (!state.volumes.is_empty()).then(|| state.resolved_deploy(command)).flatten();
     for app in deploy.iter().flat_map(|deploy| &deploy.put).map(|put| &put.app.0) {
+        let is_leaving = |claim: &Arc<state::VolumeClaim>| claim.is_released && claim.keeps_data;
+        if app.members && state.app(&app.id).is_none() && state.volume_claims(&app.id).any(is_leaving) {
+            return Err(ApiError::conflict(format!(
+                "The earlier members of {} are still stopping, and new ones would start without their data. Try again when \
+                 `clusterctl volumes` lists that as set aside",
+                app.id
+            )));
+        }
         let leaves = |task: &state::Task| task.identity.as_ref().is_some_and(|it| it.index >= app.instances);
         if let Some((before, left)) =
             state.majority_of(&app.id, |_| false).zip(state.majority_of(&app.id, leaves))
@@ -203,6 +237,7 @@ pub(crate) async fn deploy_validated<T>(
                 let (state, group) = (api.cluster.unrestricted().state(), api.cluster.token_group());
                 let mut warnings = shared_names(api, &created);
                 warnings.extend(earlier_data(api, &created).into_iter().chain(of_data));
+                warnings.extend(left_image_volumes(&state, &command, &stopped));
                 warnings.extend(stop_warnings(api, &state, &stopped));
                 if !api.cluster.options().is_network_on_demand {
                     let of_app =
@@ -246,13 +281,21 @@ fn earlier_data(api: &ApiContext, created: &[AppId]) -> Vec<String> {
 /// Returns what a command changes about the data and the passwords of apps. `state` is the one before it.
 fn warnings_of_data(state: &State, command: &Command) -> Vec<String> {
     let Some(deploy) = state.resolved_deploy(command) else { return Vec::new() };
-    let is_rollback = matches!(command.change(), Command::Group(GroupCommand::Deploy(change))
-        if matches!(change.request, GroupRequest::ReturnApps | GroupRequest::RollBack { .. }));
     let has_data = !state.volumes.is_empty() || state.backups.is_some();
-    let of_data = has_data.then(|| data_warnings::of_change(state, &deploy.put, is_rollback));
+    let of_data = has_data.then(|| data_warnings::of_change(state, &deploy.put, is_rollback(command)));
     let opened = state.opened_routes(deploy.put.iter().map(|put| &*put.app.0), &deploy.remove).into_iter();
     let opened = opened.map(|(_, address)| format!("{address} loses its password, and is open to all"));
     of_data.into_iter().flatten().chain(opened).take(WARNINGS_MAX).collect()
+}
+
+/// Says which tasks that a command ends have a `VOLUME` of their image. `state` is the one after the command.
+fn left_image_volumes(state: &State, command: &Command, stopped: &[AppId]) -> Vec<String> {
+    let mut apps: BTreeSet<&AppId> =
+        command.put_apps().iter().map(|put| &put.app.0.id).chain(stopped).collect();
+    if let Command::Deploy(deploy) = command.change() {
+        apps.extend(&deploy.restart);
+    }
+    apps.into_iter().filter_map(|app| image_volumes::left_behind(state, app)).take(WARNINGS_MAX).collect()
 }
 
 /// Returns a warning for each DNS name that new apps share with others.
@@ -335,6 +378,16 @@ pub(super) fn plan_options<'a>(
     api.cluster.options().control.plan_options(conditions, now())
 }
 
+/// Fails as a change would, without making it.
+pub(super) fn check(
+    api: &ApiContext,
+    force: bool,
+    compute: impl FnOnce(&State) -> ApiResult<(AppChanges, ())>,
+) -> ApiResult<()> {
+    let change = |state: &State| compute(state).map(|(changes, ())| changes);
+    plan(api, force, change, |_, _| Response::default()).map(drop)
+}
+
 /// Answers what a change would do, without proposing it. That may take long, also for a small document: it may ask for thousands
 /// of tasks, each of which needs an agent.
 pub(crate) fn plan(
@@ -359,7 +412,9 @@ pub(crate) fn plan(
                 PLAN_BYTES_MAX >> 20
             )),
         })?;
-    let mut warnings = stop_warnings(api, &tried.after, &stopped_apps(&state, &command));
+    let stopped = stopped_apps(&state, &command);
+    let mut warnings = stop_warnings(api, &tried.after, &stopped);
+    warnings.extend(left_image_volumes(&tried.after, &command, &stopped));
     warnings.extend(warnings_of_data(&state, &command));
     warnings.extend(change_warnings(&tried.after, &group, &tried.changed_definitions()));
     let response = respond(tried, RemovedByChange::of(&state, &command));

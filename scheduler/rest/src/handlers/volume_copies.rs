@@ -4,11 +4,16 @@ use std::sync::Arc;
 
 use api::VolumeCopyList;
 use axum::http::StatusCode;
+use diagnosis::image_volumes::{self, Landing};
 use diagnosis::measured::volume_copies::SetAsideCopy;
 use master::volumes::set_aside;
-use state::{Presence, VolumeClaim};
+use serde_json::json;
+use spec::app::{App, AppUpdate, SharedVolume};
+use spec::task::volumes::VolumeKey;
+use state::{Command, Presence, PutApp, State, VolumeClaim, VolumeCommand, VolumeStep};
 use views::json::volumes::copy_info;
 
+use super::changes::{self, AppChanges};
 use super::volumes;
 use crate::context::ApiContext;
 use crate::requests::request::ApiRequest;
@@ -16,9 +21,10 @@ use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
 
 /// `GET /v1/volume-copies`.
-pub(crate) fn list(api: &ApiContext) -> ApiResult {
+pub(crate) async fn list(api: &ApiContext) -> ApiResult {
+    set_aside::settle(api.cluster.unrestricted()).await;
     let state = api.cluster.state();
-    let copies = current(api).iter().map(|copy| copy_info(&state, copy)).collect();
+    let copies = api.cluster.set_aside().iter().map(|copy| copy_info(&state, copy)).collect();
     Ok(response::ok(&VolumeCopyList { copies }))
 }
 
@@ -73,6 +79,13 @@ pub(crate) async fn use_copy(api: &ApiContext, request: &ApiRequest, id: &str) -
     let copy = find(api, id)?;
     let (claim, others) = match request.query.get("for") {
         Some(task) => (volumes::find(api, task)?, Vec::new()),
+        None if copy.stored.label.ended.is_some() => {
+            match image_volumes::landing(&api.cluster.state(), &copy) {
+                Some(Landing::Mounted(claim)) => (claim, Vec::new()),
+                Some(Landing::New(app, mount)) => return use_as_new_volume(api, &copy, &app, &mount).await,
+                None => return Err(no_landing(&copy)),
+            }
+        }
         None => (own_claim(api, &copy)?, set_aside::companions(api.cluster.unrestricted(), &copy)),
     };
     volumes::check_answers(api, &claim.agent)?;
@@ -80,6 +93,56 @@ pub(crate) async fn use_copy(api: &ApiContext, request: &ApiRequest, id: &str) -
     let transfer = volumes::begin_restore(api, &claim, volumes, Some(copy.agent.clone())).await?;
     set_aside::restore_together(transfer, &copy, &others).await?;
     volumes::describe(api, &claim, StatusCode::OK)
+}
+
+/// Makes the copy of an image's `VOLUME` a shared volume on its machine, and then has the app mount it.
+async fn use_as_new_volume(
+    api: &ApiContext,
+    copy: &SetAsideCopy,
+    app: &App,
+    mount: &SharedVolume,
+) -> ApiResult {
+    let add_mount = |state: &State| -> ApiResult<(AppChanges, ())> {
+        let current = &state.app(&app.id).ok_or_else(|| no_landing(copy))?.app;
+        let mounts: Vec<&SharedVolume> = current.shared_volumes.iter().chain([mount]).collect();
+        // As by default with a writable volume, the old task stops first.
+        let mut strategy = json!(current.upgrade_strategy);
+        strategy["minimumHealthCapacity"] = json!(0);
+        strategy["maximumOverCapacity"] = json!(0);
+        let document = json!({"sharedVolumes": mounts, "upgradeStrategy": strategy});
+        let AppUpdate::Define(next) = spec::app::update(current, &document, &api.state_context(state))?
+        else {
+            return Err(ApiError::internal());
+        };
+        Ok((AppChanges { put: vec![PutApp::replacing_current(state, *next)], ..AppChanges::default() }, ()))
+    };
+    // What would be refused must leave the copy as it is.
+    changes::check(api, true, add_mount)?;
+
+    let id = app.shared_volume_id(&mount.name);
+    let step = VolumeStep::Create { on: copy.agent.clone() };
+    changes::execute(
+        api,
+        Command::Volume(VolumeCommand { volume: VolumeKey::first_of_shared(&id), id: 0, step }),
+    )
+    .await?;
+    let claim = api.cluster.state().shared_claim(&id).cloned().ok_or_else(ApiError::internal)?;
+    let transfer = volumes::begin_restore(api, &claim, Vec::new(), Some(copy.agent.clone())).await?;
+    set_aside::restore(transfer, copy).await?;
+    // The deployment that has left the data behind may still be in progress.
+    changes::deploy(api, true, add_mount).await?;
+    volumes::describe(api, &claim, StatusCode::OK)
+}
+
+fn no_landing(copy: &SetAsideCopy) -> ApiError {
+    let (id, name) = (copy.id(), copy.owner_name());
+    let mut message = format!(
+        "{name} has no volume that the copy could become. `clusterctl volumes backup {id} {id}.tar` fetches its files"
+    );
+    if copy.stored.label.ended.is_some_and(|ended| ended.is_volume) {
+        message += ". Or deploy an app with a volume at that path, and name the volume with `--for`";
+    }
+    ApiError::conflict(message)
 }
 
 /// Returns the claim that the copy is of, or else the only one of its owner.

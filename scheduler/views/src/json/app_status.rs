@@ -134,7 +134,7 @@ pub(super) fn waits_of_app(
 /// Returns warnings about tasks that may run differently than they seem to.
 pub(super) fn task_warnings(state: &State, entry: &AppEntry, measured: &MeasuredAgents) -> Vec<String> {
     let mut warnings = input_warnings(state, entry);
-    let changed = diagnosis::problems::changed_files(&measured.set_aside, entry.app.id.as_str());
+    let changed = diagnosis::problems::changed_files(state, &measured.set_aside, entry.app.id.as_str());
     warnings.extend(changed.map(|reason| reason.to_string()));
     warnings.extend(state.unopened_route(entry));
     warnings

@@ -136,7 +136,7 @@ pub fn copy_info(state: &State, copy: &SetAsideCopy) -> VolumeCopyInfo {
             None => "kept",
         }
         .into(),
-        expires_at: copy.expires_at,
+        expires_at: copy.expires_at.or(copy.stored.label.expires_at()),
         offered: copy.is_offered,
         written_by: copy.stored.label.writes.as_ref().map(|writes| writes.task.to_string()),
         paths: copy.stored.label.writes.iter().flat_map(|writes| writes.paths.clone()).collect(),

@@ -87,7 +87,7 @@ pub(super) fn lines(copies: Vec<VolumeCopyInfo>) -> Vec<String> {
         }
     }
     let mut lines = rows.lines(&[3], "no copies are set aside");
-    if copies.iter().any(|copy| copy.expires_at.is_none()) {
+    if copies.iter().any(|copy| copy.state == "kept" || copy.expires_at.is_none()) {
         lines.push(
             "to use, download or delete one: clusterctl volumes use COPY | backup COPY FILE | remove COPY; to delete all: remove NAME --copies"
                 .to_owned(),

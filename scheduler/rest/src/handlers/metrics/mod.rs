@@ -101,7 +101,8 @@ pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> Response {
         );
         samples.gauge("gantry_backups_missing", summary.unprotected as f64);
         let set_aside = api.cluster.set_aside();
-        let waiting = set_aside.iter().filter(|copy| copy.expires_at.is_none());
+        let waiting =
+            set_aside.iter().filter(|copy| copy.expires_at.is_none() && copy.stored.label.ended.is_none());
         samples.gauge("gantry_volume_copies_waiting", waiting.count() as f64);
         let contents = set_aside.iter().filter_map(|copy| copy.stored.content);
         samples.gauge("gantry_volume_copies_bytes", contents.map(|content| content.bytes as f64).sum());

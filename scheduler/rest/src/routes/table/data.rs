@@ -126,7 +126,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     Route::new(Volumes, "/v1/volume-copies", VISIBLE, &[
         read(LeaderBarrier, Measured, "Lists the copies of volumes that are set aside.",
-            |call| Box::pin(async move { volume_copies::list(call.api) })).returns::<api::VolumeCopyList>(),
+            |call| Box::pin(volume_copies::list(call.api))).returns::<api::VolumeCopyList>(),
     ]),
     Route::new(Volumes, "/v1/volume-copies/{copyId}", VISIBLE, &[
         change("DELETE", LeaderBarrier, Transfer, &[], "Deletes a copy with its data.",
