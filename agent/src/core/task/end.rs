@@ -2,7 +2,7 @@
 
 use base::time::Timestamp;
 use spec::task::fault::TaskFault;
-use spec::wire::{TaskExit, TaskState};
+use spec::wire::{TaskExit, TaskState, TotalUse};
 
 use super::exit::{exit_outcome, truncate_message};
 use super::kill::{EVICTED_MESSAGE, ID_TAKEN_MESSAGE, ISOLATED_MESSAGE, KILLED_EARLY_MESSAGE};
@@ -32,16 +32,20 @@ impl LocalTask {
                     Some(message) if !self.is_kill_requested() => (TaskState::Failed, message),
                     _ => exit_outcome(exit, self.is_kill_requested().then_some(&self.causes().kill_reason)),
                 };
+            let mut used = exit.used;
             // The status of an app has advice of its own.
             if exit.out_of_memory
                 && self.report.task.run().is_some()
                 && let Some(mib) = self.app.as_ref().and_then(|app| app.memory_limit())
             {
                 message += &format!(" ({mib} MiB): raise --mem, or `mem` in the definition");
+                // It has had that much, whatever was measured.
+                let at_limit = TotalUse { peak_bytes: (mib * 1024.0 * 1024.0) as u64, cpu_millis: 0 };
+                used = Some(used.map_or(at_limit, |measured| measured.at_least(at_limit)));
             }
             self.report.fault = exit.fault.filter(|_| state == TaskState::Failed);
             self.report.passed = exit.passed;
-            self.report.used = exit.used.map(Box::new);
+            self.report.used = used.map(Box::new);
             self.report.exit = Some(TaskExit { code: exit.code, out_of_memory: exit.out_of_memory });
             self.end(state, &message, exit.at.unwrap_or(cx.now), cx);
         }

@@ -227,6 +227,21 @@ impl Cgroup {
         Some(UsageReading { cpu_nanos, mem_bytes: charged.saturating_sub(cache) })
     }
 
+    /// Returns what the group has used so far. The kernel's peak shows what no sample sees, but includes cached files. These mostly
+    /// stay until something else needs their memory, so what is cached now is taken off.
+    pub(crate) fn total_use(&self) -> Option<spec::wire::TotalUse> {
+        // In this order, a cache that grows meanwhile is not mistaken for the task's own memory.
+        let peak = self.peak_bytes().unwrap_or_default();
+        let mut used = self.reading()?.as_total();
+        let stat = self.read("memory", "memory.stat")?;
+        let kernel =
+            self.read("memory", "memory.kmem.usage_in_bytes").and_then(|text| parse::parse_number(&text));
+        let cached =
+            system::memory::cache_bytes(|name| parse::parse_field(&stat, name)) + kernel.unwrap_or_default();
+        used.peak_bytes = used.peak_bytes.max(peak.saturating_sub(cached));
+        Some(used)
+    }
+
     /// Returns the most memory that the group has had, with the files that it has cached. With v2 that needs Linux 5.19.
     pub(crate) fn peak_bytes(&self) -> Option<u64> {
         let file = match self.version {

@@ -301,8 +301,8 @@ fn is_out_of_memory(directory: &Path, cgroup: Option<&Cgroup>) -> bool {
     kills > 0 && !seen.is_some_and(|seen| seen.were_survived(kills, now()))
 }
 
-/// Returns what the task has used, once all its processes have ended. The kernel knows the peak only of the largest process, or
-/// with cached files, so the agent also samples the sum (`agent_loop::total_use`).
+/// Returns what the task has used, once all its processes have ended. The kernel knows the exact peak only of the largest process,
+/// so the agent also samples the sum (`agent_loop::total_use`).
 #[allow(unsafe_code, reason = "rustix has no getrusage")]
 fn total_use(cgroup: Option<&Cgroup>) -> TotalUse {
     // SAFETY: a zeroed `rusage` is valid, and outlives the call.
@@ -315,12 +315,12 @@ fn total_use(cgroup: Option<&Cgroup>) -> TotalUse {
     let of_children = millis(children.ru_utime) + millis(children.ru_stime);
 
     // The control group also has the processes that nobody has waited for, and those of `exec`.
-    let of_cgroup = cgroup.and_then(Cgroup::reading).map_or(0, |reading| reading.as_total().cpu_millis);
+    let of_cgroup = cgroup.and_then(Cgroup::total_use);
 
     // The peak of a process includes shared programs, and the copy of this shim that it began as. Neither counts for its limit.
     let charged = cgroup.and_then(Cgroup::peak_bytes).unwrap_or(u64::MAX);
     let peak_bytes = charged.min(children.ru_maxrss as u64 * 1024);
-    TotalUse { peak_bytes, cpu_millis: of_children.max(of_cgroup) }
+    of_cgroup.into_iter().fold(TotalUse { peak_bytes, cpu_millis: of_children }, TotalUse::at_least)
 }
 
 fn exit(status: Option<ExitStatus>, out_of_memory: bool) -> Exit {
