@@ -30,7 +30,7 @@ use super::agent_calls::ArrivedCall;
 use super::logs;
 use super::sandbox_collector::{SandboxChange, with_room};
 use super::stop_cause::StopCause;
-use super::task_trees::{fetch_files, fetch_image, prepare_saved_files, seed_volumes};
+use super::task_trees::{fetch_files, fetch_image, prepare_saved_files, seed_volumes, time_to_restore};
 use crate::core::AgentIdentity;
 use crate::core::MeasuredMemory;
 use crate::core::checks::probe_spec::ProbeSpec;
@@ -272,7 +272,8 @@ impl Operations {
             let volumes = StartingVolumes::label(disk, volumes).await;
             let started = match kind {
                 RuntimeKind::Docker => {
-                    start_container(runtime.start(&launch, progress), &slow_launches).await
+                    let copying = time_to_restore(&launch).await;
+                    start_container(runtime.start(&launch, progress), copying, &slow_launches).await
                 }
                 RuntimeKind::Process | RuntimeKind::Hollow => runtime.start(&launch, progress).await,
             };
@@ -300,7 +301,7 @@ impl Operations {
         let starting = self.run_launch_step(task.clone(), async move {
             let _no_snapshot = freezer.admit_start(&volumes).await;
             let restarting = runtime.restart(&task, host_ports, reserved_ports);
-            start_container(restarting, &slow_launches).await.map(AgentEvent::Started)
+            start_container(restarting, Duration::ZERO, &slow_launches).await.map(AgentEvent::Started)
         });
         let events = self.events();
         self.spawn(async move { drop(events.send(starting.await).await) });
@@ -615,17 +616,18 @@ async fn measured<T>(mut writing: impl Future<Output = T> + Unpin, mut note: imp
     }
 }
 
-/// Limits the time of a launch by Docker, which may answer every other request while it hangs.
+/// Limits the time of a launch by Docker, which may answer every other request while it hangs. `copying` is added to the limit.
 async fn start_container(
     mut launching: impl Future<Output = Result<ObservedTask, RuntimeError>> + Unpin,
+    copying: Duration,
     events: &mpsc::Sender<AgentEvent>,
 ) -> Result<ObservedTask, RuntimeError> {
-    if let Ok(launched) = timeout(LAUNCH_SLOW, &mut launching).await {
+    if let Ok(launched) = timeout(LAUNCH_SLOW + copying, &mut launching).await {
         return launched;
     }
     let _ = events.send(AgentEvent::LaunchSlow).await;
     timeout(LAUNCH_TIMEOUT - LAUNCH_SLOW, launching).await.unwrap_or_else(|_| {
-        let seconds = LAUNCH_TIMEOUT.as_secs();
+        let seconds = (LAUNCH_TIMEOUT + copying).as_secs();
         Err(RuntimeError::Unconfirmed(format!("Docker has not started the container within {seconds} s")))
     })
 }
@@ -803,7 +805,7 @@ mod tests {
         let (events, mut received) = mpsc::channel(1);
         let hanging = Box::pin(std::future::pending());
         let begun = tokio::time::Instant::now();
-        let launching = tokio::spawn(async move { start_container(hanging, &events).await });
+        let launching = tokio::spawn(async move { start_container(hanging, Duration::ZERO, &events).await });
         assert!(matches!(received.recv().await, Some(AgentEvent::LaunchSlow)));
         assert_eq!(begun.elapsed().as_secs(), LAUNCH_SLOW.as_secs());
         let Err(RuntimeError::Unconfirmed(reason)) = launching.await.unwrap() else { panic!("it started") };

@@ -5,6 +5,7 @@ use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use blobs::FileOwner;
 use spec::app::TaskFiles;
@@ -17,9 +18,13 @@ use crate::sandbox::FetchUsers;
 use crate::sandbox::task_files::{
     is_mountable, mount_links, needs_seed, write_files, write_mount_point, write_seed,
 };
+use crate::sandbox::workdir::WorkdirPlan;
+use crate::saving::workdir::{may_work_elsewhere, volume_targets};
 use crate::storage::data_dir::DataDir;
 use crate::task::{FilesUser, LaunchSpec, ProgressFn, Runtime, RuntimeError};
 use crate::trees::TreeCache;
+
+const SLOW_DISK_BYTES_PER_SECOND: u64 = 10 << 20;
 
 /// Brings the image of a launch to this machine: from the store if it was pushed, and otherwise from its registry.
 pub(super) async fn fetch_image(
@@ -106,13 +111,26 @@ pub(super) async fn prepare_saved_files(
         Some(_) => trees.fetch_checkpoints(launch.app.id.as_str(), &launch.task).await.map_err(failed)?,
         None => [None, None],
     };
-    let of_image = if found.iter().any(Option::is_some) { runtime.files_user(launch).await? } else { None };
+    let needs_user = found.iter().any(Option::is_some)
+        || may_work_elsewhere(&launch.app) && !volume_targets(&launch.app).is_empty();
+    let of_image = if needs_user { runtime.files_user(launch).await? } else { None };
     let (kind, launch) = (runtime.kind(), launch.clone());
     let restore = move || {
         let user = || of_image.map_or_else(|| user_of_machine(kind, launch.app.user.as_deref()), Ok);
-        crate::saving::snapshot::restore(&launch.sandbox, &launch.app, &found, user)
+        crate::saving::restore::restore(&launch.sandbox, &launch.app, &found, user)
     };
     blocking(restore).await.map_err(failed)
+}
+
+/// Returns how much longer the start of a container may take, because its checkpoint is copied into it.
+pub(super) async fn time_to_restore(launch: &LaunchSpec) -> Duration {
+    if launch.app.checkpoint.is_none() {
+        return Duration::ZERO;
+    }
+    let sandbox = launch.sandbox.clone();
+    let plan = blocking(move || Ok(WorkdirPlan::read(&sandbox))).await.ok().flatten();
+    let bytes = plan.and_then(|plan| plan.restored_bytes).unwrap_or_default();
+    Duration::from_secs(bytes / SLOW_DISK_BYTES_PER_SECOND)
 }
 
 /// Prepares the mount of an entry of `files` from the machine's copy. Returns false if the task needs a copy of its own.

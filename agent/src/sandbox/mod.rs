@@ -8,6 +8,7 @@ pub mod retention;
 pub(crate) mod spool;
 pub(crate) mod task_files;
 pub(crate) mod task_view;
+pub(crate) mod workdir;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -6,11 +6,14 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use base::cold::ColdCollect;
 use blobs::limits::TREE_ENTRIES_MAX;
 use blobs::{TreeEntry, TreeEntryKind};
+use fs_tree::ConfinedDir;
 use serde::{Deserialize, Serialize};
+use spec::app::TaskFiles;
 use spec::job::saved_files::sandbox_path;
 
 use crate::sandbox::task_files::mount_links;
@@ -19,6 +22,11 @@ use crate::sandbox::task_files::mount_links;
 /// its mounts, and are deleted with them.
 pub(super) const INPUTS_FILE: &str = "inputs";
 pub(super) const RESTORED_FILE: &str = "restored";
+/// What a container gets in its working directory: from another instance, and from earlier attempts of its own.
+pub(super) const WORKDIR_INPUTS_FILE: &str = "workdir-inputs";
+pub(super) const WORKDIR_RESTORED_FILE: &str = "workdir-restored";
+/// The checkpoint directory at the last snapshot.
+pub(super) const CAPTURED_FILE: &str = "captured";
 /// Files that are this many times smaller than the rest are taken for logs.
 const LOG_FACTOR: u64 = 100;
 
@@ -28,10 +36,31 @@ pub(crate) struct FileListing(BTreeMap<OsString, FileVersion>);
 
 /// It has no ctime, since a launch may change the owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct FileVersion {
-    inode: u64,
-    size: u64,
-    modified: (i64, i64),
+pub(super) struct FileVersion {
+    pub(super) inode: u64,
+    pub(super) size: u64,
+    pub(super) modified: (i64, i64),
+}
+
+impl FileVersion {
+    /// Returns the time since 1970.
+    pub(super) fn modified_at(&self) -> Duration {
+        let (seconds, nanos) = self.modified;
+        Duration::new(seconds.try_into().unwrap_or_default(), nanos.try_into().unwrap_or_default())
+    }
+
+    /// Whether both have the same size and time.
+    pub(super) fn has_content_of(&self, other: &Self) -> bool {
+        self.size == other.size && self.modified == other.modified
+    }
+
+    /// Like [`Self::has_content_of`], where one of them may have its time only in whole seconds.
+    pub(super) fn is_copied_as(&self, copy: &Self) -> bool {
+        let ((seconds, nanos), (copy_seconds, copy_nanos)) = (self.modified, copy.modified);
+        self.size == copy.size
+            && seconds == copy_seconds
+            && (nanos == copy_nanos || nanos == 0 || copy_nanos == 0)
+    }
 }
 
 impl FileListing {
@@ -40,7 +69,21 @@ impl FileListing {
         let resolve = |path: PathBuf| {
             Some((sandbox.join(&path).canonicalize().ok().filter(|real| real.starts_with(sandbox))?, path))
         };
-        let mut pending: Vec<_> = paths.iter().filter_map(|path| resolve(sandbox_path(path)?)).collect();
+        Self::walk(paths.iter().filter_map(|path| resolve(sandbox_path(path)?)).collect(), true)
+    }
+
+    /// Lists a container's working directory, or a copy of it; `None` if a path leads through a link, which only the container can
+    /// follow. Links have no times, since copies lose them.
+    pub(super) fn of_workdir(dir: &ConfinedDir, paths: &[PathBuf]) -> io::Result<Option<Self>> {
+        let top = dir.proc_path().join(".");
+        if paths.iter().flat_map(|path| path.ancestors()).any(|path| top.join(path).is_symlink()) {
+            return Ok(None);
+        }
+        Self::walk(paths.iter().map(|path| (top.join(path), path.clone())).collect(), false).map(Some)
+    }
+
+    /// Lists places of the machine, each under a name.
+    fn walk(mut pending: Vec<(PathBuf, PathBuf)>, links_have_times: bool) -> io::Result<Self> {
         let mut files = BTreeMap::new();
         while let Some((real, path)) = pending.pop() {
             let Ok(found) = real.symlink_metadata() else { continue };
@@ -51,14 +94,16 @@ impl FileListing {
                         .extend(entries?.flatten().map(|entry| (entry.path(), path.join(entry.file_name())))),
                 }
             } else if found.is_file() || found.is_symlink() {
-                files.insert(
-                    path.into(),
+                let version = if found.is_file() || links_have_times {
                     FileVersion {
                         inode: found.ino(),
                         size: found.len(),
                         modified: (found.mtime(), found.mtime_nsec()),
-                    },
-                );
+                    }
+                } else {
+                    FileVersion { inode: 0, size: found.len(), modified: (0, 0) }
+                };
+                files.insert(path.into(), version);
             }
             if files.len() + pending.len() > TREE_ENTRIES_MAX {
                 return Err(io::Error::other(format!("there are more than {TREE_ENTRIES_MAX} files")));
@@ -82,6 +127,42 @@ impl FileListing {
     /// Returns what the task was given. If that is not known, all files count as its own.
     pub(super) fn inputs(sandbox: &Path) -> io::Result<Self> {
         Ok(Self::read(sandbox, INPUTS_FILE).unwrap_or_default())
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Path, FileVersion)> {
+        self.0.iter().map(|(path, version)| (Path::new(path), *version))
+    }
+
+    pub(super) fn get(&self, path: &Path) -> Option<FileVersion> {
+        self.0.get(path.as_os_str()).copied()
+    }
+
+    pub(super) fn insert(&mut self, path: PathBuf, version: FileVersion) {
+        self.0.insert(path.into(), version);
+    }
+
+    /// Returns these files, and those of `other` with further paths.
+    pub(super) fn or(&self, other: &Self) -> Self {
+        let mut both = other.clone();
+        both.0.extend(self.0.clone());
+        both
+    }
+
+    pub(super) fn has_below(&self, directory: &Path) -> bool {
+        self.iter().any(|(path, _)| path.starts_with(directory))
+    }
+
+    /// Returns those of the `roots` at which a sandbox has nothing but its `inputs` and the agent's own files.
+    pub(super) fn unwritten(&self, roots: &[PathBuf], inputs: &Self) -> Vec<PathBuf> {
+        let is_agents = |path: &Path| {
+            path.iter().next().is_some_and(|top| TaskFiles::is_reserved(&top.to_string_lossy()))
+        };
+        let is_written = |root: &Path| {
+            self.iter().any(|(path, version)| {
+                path.starts_with(root) && inputs.get(path) != Some(version) && !is_agents(path)
+            })
+        };
+        roots.iter().filter(|root| !is_written(root)).cloned().collect()
     }
 
     pub(super) fn only(&self, is_kept: impl Fn(&Path) -> bool) -> Self {

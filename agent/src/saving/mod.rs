@@ -1,22 +1,34 @@
 //! Saves the results and checkpoints of jobs in the cluster's store. The core learns of an exit only afterwards, so the next attempt,
 //! and a client that sees the end of a run, find them there.
+//!
+//! Their paths are relative to the task's working directory. For a process, and for a container with uploaded code, that is the
+//! sandbox. Any other container has two places, its working directory and `$MESOS_SANDBOX`, and each path is taken from the sandbox if
+//! the task has written it there:
+//!
+//! 1. Before the start, [`restore`] writes each part of a checkpoint to the place that it came from. The part for the working directory
+//!    waits on the machine until the container exists. The Docker runtime then notes what the image has at the paths, and copies it in.
+//! 2. While the task runs, a [`watcher`] lists both places, and [`checkpoint`] decides when to take a [`snapshot`].
+//! 3. After the exit, [`workdir`] moves the results to the sandbox, from which [`results`] saves them.
 
 mod checkpoint;
+mod history;
 mod listing;
+pub(crate) mod restore;
 mod results;
-pub(crate) mod snapshot;
+mod snapshot;
+mod watcher;
+pub(crate) mod workdir;
 
 use std::collections::HashMap;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base::ids::{RunId, TaskId};
 use spec::app::App;
 use spec::job::saved_files::sandbox_path;
 use system::disk_space::DiskSpace;
-use tokio_util::sync::CancellationToken;
 use tracing::warn;
 use transfer::{StoreRequest, TransferError, TransferResult};
 
@@ -33,11 +45,13 @@ use crate::trees::saved::{StagedFiles, moved, top_of};
 /// Number of runs beyond which the bundles of those without tasks are closed.
 const OPEN_BUNDLES_MAX: usize = 256;
 const WAIT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The times of files come from a clock that advances only with the kernel's ticks.
+const FILE_CLOCK_LAG: Duration = Duration::from_millis(10);
 
 /// What the savers of one agent's tasks share with it, and with each other.
 #[derive(Default)]
 pub(crate) struct TaskSavers {
-    signals: HashMap<TaskId, CancellationToken>,
+    signals: HashMap<TaskId, Arc<OnceLock<Duration>>>,
     bundles: HashMap<RunId, Arc<ResultBundle>>,
 }
 
@@ -50,8 +64,8 @@ pub(crate) struct TaskSaver {
     trees: TreeCache,
     bundle: Arc<ResultBundle>,
     snapshots: Snapshots,
-    /// Cancelled before the task gets its first signal.
-    signalled: CancellationToken,
+    /// The time since 1970 just before the task got its first signal.
+    signalled_at: Arc<OnceLock<Duration>>,
 }
 
 impl TaskSavers {
@@ -76,13 +90,15 @@ impl TaskSavers {
             snapshots,
             trees: trees.clone(),
             bundle: self.bundles.entry(run.clone()).or_default().clone(),
-            signalled: self.signals.entry(task.clone()).or_default().clone(),
+            signalled_at: self.signals.entry(task.clone()).or_default().clone(),
         }))
     }
 
     /// Notes that a task is about to get a signal, or is gone.
     pub(crate) fn end(&mut self, task: &TaskId) {
-        self.signals.remove(task).inspect(|signalled| signalled.cancel());
+        if let Some(signalled_at) = self.signals.remove(task) {
+            signalled_at.get_or_init(|| watcher::since_1970().saturating_sub(FILE_CLOCK_LAG));
+        }
     }
 }
 
@@ -99,10 +115,12 @@ impl TaskSaver {
             Some(spec) => self.save_checkpoints(spec).await,
             None => self.exit().await,
         };
-        if let Some(spec) = &self.app.results
-            && let Err(error) = self.save_results(spec).await
-        {
-            self.report_failure(false, &error).await;
+        if let Some(spec) = &self.app.results {
+            let moved = self.move_results_to_sandbox(spec).await;
+            // The output is saved in any case.
+            if let Err(error) = self.save_results(spec).await.and(moved) {
+                self.report_failure(false, &error).await;
+            }
         }
         exit.ok_or(RuntimeError::NotFound)
     }

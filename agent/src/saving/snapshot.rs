@@ -1,6 +1,7 @@
-//! Takes the snapshot of a task's checkpoint directory and its results so far, and writes it into the sandbox of the next attempt.
+//! Takes the snapshot of a task's checkpoint directory and its results so far.
 //!
-//! The trees of the store have neither times nor hard links, so each checkpoint also has its exact manifest, as a file.
+//! The trees of the store have neither times nor hard links, so each checkpoint also has its exact manifest, as a file. The part that
+//! comes from a container's working directory has a manifest of its own.
 
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -8,34 +9,84 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::{
-    Baseline, BlockSource, Capture, FileOwner, LocalTree, ScanMode, Tree, TreeEntry, TreeEntryKind,
-    WriteOptions,
-};
-use fs_tree::ConfinedDir;
-use rustix::process::{getegid, geteuid};
+use blobs::{Baseline, Capture, Scan, ScanMode, Tree, TreeEntry, TreeEntryKind};
 use spec::app::{App, TaskFiles};
 use spec::job::saved_files::sandbox_path;
 
 use super::TaskSaver;
-use super::listing::{FileListing, INPUTS_FILE, RESTORED_FILE};
-use crate::sandbox::task_files::{mode_for, owner_of};
+use super::listing::{FileListing, FileVersion};
+use super::workdir::WorkdirView;
 use crate::storage::volumes::freezer::TaskGroups;
-use crate::storage::volumes::snapshots::ScratchDir;
-use crate::task::FilesUser;
-use crate::trees::saved::{StagedFiles, moved, top_of};
+use crate::storage::volumes::snapshots::{ScratchDir, Snapshots};
+use crate::trees::saved::{StagedFiles, moved};
 
-/// No file of a task is saved under this name.
-const MANIFEST: &str = TaskFiles::MOUNTED_DIR;
+/// No file of a task is saved under these names.
+pub(super) const MANIFEST: &str = TaskFiles::MOUNTED_DIR;
+pub(super) const WORKDIR_MANIFEST: &str = ".files-of-workdir";
 /// Batch work has no clients that wait, but its peers have timeouts.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Some paths of a sandbox at one instant.
+/// What a snapshot is to have.
+#[derive(Clone)]
+pub(super) struct Selection {
+    pub(super) paths: Vec<String>,
+    /// Files of the sandbox.
+    pub(super) left_out: FileListing,
+    pub(super) workdir: Option<WorkdirSelection>,
+}
+
+/// What comes from a container's working directory, and not from its sandbox.
+#[derive(Clone)]
+pub(super) struct WorkdirSelection {
+    pub(super) view: Arc<WorkdirView>,
+    pub(super) places: Vec<PathBuf>,
+    pub(super) left_out: FileListing,
+    /// The user whom all files must belong to.
+    pub(super) only_user: Option<u32>,
+}
+
+/// The captures that a snapshot consists of.
+#[derive(Clone, Default)]
+pub(super) struct Baselines {
+    sandbox: Option<Arc<Baseline>>,
+    workdir: Option<Arc<Baseline>>,
+}
+
+/// Some paths of a task. Those in one place are of one instant.
 pub(super) struct Snapshot {
     pub(super) paths: Vec<String>,
     pub(super) files: Arc<StagedFiles>,
-    pub(super) baseline: Arc<Baseline>,
-    _staging: ScratchDir,
+    pub(super) baselines: Baselines,
+    /// What it has, with times, and without the blocks.
+    stamped: Vec<StampedFile>,
+    _staging: Vec<ScratchDir>,
+}
+
+struct StampedFile {
+    path: PathBuf,
+    /// `None` for a link.
+    size: Option<u64>,
+    modified: (i64, i64),
+}
+
+impl Snapshot {
+    /// Returns its files as they were captured. Inodes and links are taken from a listing that was made just `before`.
+    pub(super) fn listing(&self, before: &FileListing) -> FileListing {
+        let mut listing = FileListing::default();
+        for StampedFile { path, size, modified } in &self.stamped {
+            let known = before.get(path);
+            let inode = known.map_or(0, |known| known.inode);
+            let found = size.map(|size| FileVersion { inode, size, modified: *modified });
+            let version = match (known, found) {
+                (Some(known), Some(found)) if known.is_copied_as(&found) => Some(known),
+                _ => found.or(known),
+            };
+            if let Some(version) = version {
+                listing.insert(path.clone(), version);
+            }
+        }
+        listing
+    }
 }
 
 /// Returns the checkpoint directory, and then the paths of results.
@@ -44,52 +95,145 @@ pub(super) fn saved_paths(app: &App) -> Vec<String> {
     app.checkpoint.iter().map(|spec| &spec.path).chain(results).cloned().collect()
 }
 
+/// A directory of which some paths are captured.
+struct Source<'a> {
+    root: &'a Path,
+    places: Vec<Place>,
+    left_out: FileListing,
+    mount_points: Vec<PathBuf>,
+    /// The user whom all files must belong to.
+    owner: Option<u32>,
+    manifest: &'static str,
+    baseline: Option<Arc<Baseline>>,
+}
+
+struct Place {
+    path: PathBuf,
+    /// What it leads to.
+    target: PathBuf,
+}
+
+/// A snapshot in the making.
+struct Parts {
+    snapshots: Snapshots,
+    writers: TaskGroups,
+    entries: Vec<TreeEntry>,
+    scans: Vec<Scan>,
+    stamped: Vec<StampedFile>,
+    staging: Vec<ScratchDir>,
+}
+
 impl TaskSaver {
-    /// Captures `paths` without the files that are `left_out`. The blocks of the `baseline` must be in the store.
+    /// Captures a selection. The blocks of the `baselines` must be in the store.
     pub(super) async fn snapshot(
         &self,
-        paths: Vec<String>,
-        left_out: FileListing,
+        selection: Selection,
         writers: TaskGroups,
-        baseline: Option<Arc<Baseline>>,
+        baselines: Baselines,
     ) -> io::Result<Snapshot> {
         let (snapshots, task) = (self.snapshots.clone(), self.task.clone());
         let volumes = self.app.container.iter().flat_map(|container| &container.volumes);
-        let volumes = Vec::from_iter(volumes.filter_map(|volume| sandbox_path(volume.container_path())));
+        let mount_points = Vec::from_iter(volumes.filter_map(|volume| sandbox_path(volume.container_path())));
         self.in_sandbox(move |sandbox| {
-            // A path may lead through links within the sandbox.
-            let target = |path: &Path| {
-                Some(sandbox.join(path).canonicalize().ok()?.strip_prefix(sandbox).ok()?.to_owned())
-            };
-            let places = paths.iter().filter_map(|path| sandbox_path(path));
-            let places =
-                Vec::from_iter(places.map(|path| [target(&path).unwrap_or_else(|| path.clone()), path]));
-            let roots = places.concat();
-            let is_wanted = move |path: &Path| {
-                roots.iter().any(|root| path.starts_with(root) || root.starts_with(path))
-                    && !TaskFiles::is_reserved(&path.to_string_lossy())
-                    && !volumes.iter().any(|volume| volume == path)
-                    && !left_out.contains(path)
-            };
-            let (capture, staging) = snapshots.of_tasks(writers, PAUSE_MAX, |staging| {
-                Capture::of_part(sandbox, staging, baseline, is_wanted)
-            })?;
-            let (baseline, blocks) = capture.into_blocks()?;
+            let Selection { paths, left_out, workdir } = selection;
+            let workdir = workdir.filter(|workdir| !workdir.places.is_empty());
             // A process with a user of its own could link to files that the agent may read and it may not.
             let has_own_user = sandbox == snapshots.disk.sandboxes().new_path(&task, true);
-            let plain = plain_entries(&baseline.tree, has_own_user.then_some(sandbox.metadata()?.uid()))?;
-            let mut manifest = tempfile::NamedTempFile::new_in(staging.path())?;
-            manifest.write_all(&baseline.tree.encode())?;
-            let manifest = blobs::scan(manifest.path(), ScanMode::Plain)?;
-            let mut entries = moved(manifest.tree.entries(), Path::new(""), Path::new(MANIFEST));
-            // A link that is a path itself gives way to its target, and so comes first.
-            for [target, path] in places.iter().rev() {
-                entries.extend(moved(&plain, target, path));
+            let owner = has_own_user.then_some(sandbox.metadata()?.uid());
+            let mut parts = Parts {
+                snapshots,
+                writers,
+                entries: Vec::new(),
+                scans: Vec::new(),
+                stamped: Vec::new(),
+                staging: Vec::new(),
+            };
+            let mut captured = Baselines::default();
+
+            let mut in_sandbox: Vec<PathBuf> = paths.iter().filter_map(|path| sandbox_path(path)).collect();
+            if let Some(WorkdirSelection { view, places, left_out, only_user }) = workdir {
+                in_sandbox.retain(|path| !places.contains(path));
+                captured.workdir = Some(parts.add(Source {
+                    root: &view.dir.proc_path().join("."),
+                    places: places.into_iter().map(|path| Place { target: path.clone(), path }).collect(),
+                    left_out,
+                    mount_points: Vec::new(),
+                    // A copy has only that user's files, and belongs to the agent.
+                    owner: if view.is_copy() { None } else { only_user },
+                    manifest: WORKDIR_MANIFEST,
+                    baseline: baselines.workdir,
+                })?);
+                in_sandbox.retain(|path| sandbox.join(path).symlink_metadata().is_ok());
             }
-            let files = Arc::new(StagedFiles { task, entries, scans: vec![blocks, manifest] });
-            Ok(Snapshot { paths, files, baseline: baseline.into(), _staging: staging })
+
+            if captured.workdir.is_none() || !in_sandbox.is_empty() {
+                // A path may lead through links within the sandbox.
+                let target_of = |path: &Path| {
+                    Some(sandbox.join(path).canonicalize().ok()?.strip_prefix(sandbox).ok()?.to_owned())
+                };
+                let place =
+                    |path: PathBuf| Place { target: target_of(&path).unwrap_or_else(|| path.clone()), path };
+                captured.sandbox = Some(parts.add(Source {
+                    root: sandbox,
+                    places: in_sandbox.into_iter().map(place).collect(),
+                    left_out,
+                    mount_points,
+                    owner,
+                    manifest: MANIFEST,
+                    baseline: baselines.sandbox,
+                })?);
+            }
+
+            let Parts { entries, scans, stamped, staging, .. } = parts;
+            let files = Arc::new(StagedFiles { task, entries, scans });
+            Ok(Snapshot { paths, files, baselines: captured, stamped, _staging: staging })
         })
         .await
+    }
+}
+
+impl Parts {
+    fn add(&mut self, source: Source<'_>) -> io::Result<Arc<Baseline>> {
+        let Source { root, places, left_out, mount_points, owner, manifest: manifest_name, baseline } =
+            source;
+        let roots: Vec<PathBuf> = places.iter().flat_map(|it| [it.target.clone(), it.path.clone()]).collect();
+        let is_wanted = move |path: &Path| {
+            roots.iter().any(|root| path.starts_with(root) || root.starts_with(path))
+                && !TaskFiles::is_reserved(&path.to_string_lossy())
+                && path != Path::new(WORKDIR_MANIFEST)
+                && !mount_points.iter().any(|volume| volume == path)
+                && !left_out.contains(path)
+        };
+        let (capture, staging) = self.snapshots.of_tasks(self.writers.clone(), PAUSE_MAX, |staging| {
+            Capture::of_part(root, staging, baseline, is_wanted)
+        })?;
+        let (baseline, blocks) = capture.into_blocks()?;
+        let exact = &baseline.tree;
+        let plain = plain_entries(exact, owner)?;
+
+        let mut manifest = tempfile::NamedTempFile::new_in(staging.path())?;
+        manifest.write_all(&exact.encode())?;
+        let manifest = blobs::scan(manifest.path(), ScanMode::Plain)?;
+        self.entries.extend(moved(manifest.tree.entries(), Path::new(""), Path::new(manifest_name)));
+        // A link that is a path itself gives way to its target, and so comes first.
+        for Place { path, target } in places.iter().rev() {
+            self.entries.extend(moved(&plain, target, path));
+            for (entry, plain) in exact.entries().iter().zip(&plain) {
+                let (Ok(rest), Some(stamp)) = (entry.path.strip_prefix(target), entry.stamp) else {
+                    continue;
+                };
+                let size = match plain.kind {
+                    TreeEntryKind::Directory => continue,
+                    TreeEntryKind::File { size, .. } => Some(size),
+                    _ => None,
+                };
+                let modified = (stamp.mtime, stamp.mtime_nanos.into());
+                self.stamped.push(StampedFile { path: path.iter().chain(rest).collect(), size, modified });
+            }
+        }
+        self.scans.extend([blocks, manifest]);
+        self.staging.push(staging);
+        Ok(baseline.into())
     }
 }
 
@@ -107,67 +251,4 @@ fn plain_entries(exact: &Tree, owner: Option<u32>) -> io::Result<Vec<TreeEntry>>
         Ok(TreeEntry { path: entry.path.clone(), kind, mode: entry.mode & 0o777, stamp: None })
     };
     exact.entries().iter().map(plain).collect()
-}
-
-/// Returns a checkpoint as it was in its sandbox. Those of 0.5 have no manifest.
-fn exact_tree(mut saved: &LocalTree) -> io::Result<Tree> {
-    let (tree, top) = (&saved.tree, top_of(&saved.tree));
-    let Some(file) = tree.entry(&top.join(MANIFEST)) else {
-        return Tree::new(moved(tree.entries(), top, Path::new("")));
-    };
-    let mut manifest = Vec::new();
-    for block in file.blocks() {
-        manifest.extend(
-            saved.read_block(block)?.ok_or_else(|| io::Error::other("its list of files is damaged"))?,
-        );
-    }
-    Tree::decode(&manifest)
-}
-
-/// Writes the checkpoint directory of the `first` instance and all of the task's `own`, and notes what the task begins with.
-pub(crate) fn restore(
-    sandbox: &Path,
-    app: &App,
-    [first, own]: &[Option<LocalTree>; 2],
-    user: impl Fn() -> io::Result<FilesUser>,
-) -> io::Result<()> {
-    let paths = saved_paths(app);
-    let places: Vec<PathBuf> = paths.iter().filter_map(|path| sandbox_path(path)).collect();
-    for (saved, is_own) in [(first, false), (own, true)] {
-        let (Some(mut saved), [directory, results @ ..]) = (saved.as_ref(), &places[..]) else { continue };
-        let tree = exact_tree(saved)?.without(|path| match path.starts_with(directory) {
-            true => is_own && first.is_some(),
-            false => {
-                !is_own
-                    && !directory.starts_with(path)
-                    && results.iter().any(|result| path.starts_with(result))
-            }
-        })?;
-        let has_files = tree
-            .entries()
-            .iter()
-            .any(|it| it.path.starts_with(directory) && it.kind != TreeEntryKind::Directory);
-        if let Some((parent, name)) = directory.parent().zip(directory.file_name())
-            && has_files
-            && sandbox.join(directory).is_dir()
-        {
-            ConfinedDir::open(sandbox)?.open_dir(parent)?.remove_tree(name)?;
-        }
-        let user = user()?;
-        let owner = owner_of(user).unwrap_or(FileOwner { uid: geteuid().as_raw(), gid: getegid().as_raw() });
-        let options = WriteOptions { owner: Some(owner), ..WriteOptions::default() };
-        blobs::write_tree(
-            sandbox,
-            &tree.given_to(owner.uid, owner.gid, |mode| mode_for(user, mode)),
-            options,
-            &mut saved,
-        )?;
-    }
-    let all = FileListing::of(sandbox, &paths)?;
-    if app.checkpoint.is_some() {
-        all.write(sandbox, RESTORED_FILE)?;
-    }
-    let inputs = all
-        .only(|path| own.as_ref().is_none_or(|own| own.tree.entry(&top_of(&own.tree).join(path)).is_none()));
-    if inputs.is_empty() { Ok(()) } else { inputs.write(sandbox, INPUTS_FILE) }
 }

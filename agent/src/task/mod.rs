@@ -7,6 +7,7 @@
 mod container_network;
 pub mod task_key;
 pub mod timed_log;
+mod workdir;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,6 +38,7 @@ use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
 use crate::host::{machine, reserve_files};
 
 pub use container_network::{CLUSTER_BRIDGE, ContainerNetwork};
+pub use workdir::{ContainerFiles, ContainerWorkdir};
 
 /// Everything needed to start one task.
 #[derive(Clone, Debug)]
@@ -665,6 +667,11 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// Unpacks a tar archive into a directory of a running task, with the rights of the task.
     async fn write_files(&self, _at: &TaskPath, _archive: TransferBody) -> TransferResult<()> {
         Err(TransferError::Refused(NO_FILES.to_owned()))
+    }
+
+    /// Gives access to the files that tasks have outside their sandboxes, if they have file systems of their own.
+    fn container_files(&self) -> Option<&dyn ContainerFiles> {
+        None
     }
 
     /// Returns the file to which the runtime writes a task's log, if the agent may see it. A rotation replaces it.

@@ -28,6 +28,7 @@ use super::attach::FirstReader;
 use super::create::container_name;
 use super::engine::AT_AGENT_LABEL;
 use super::transport::{ApiVersion, ContainerEnd};
+use super::workdir::WorkdirSetup;
 use super::{errors, network, usage};
 use crate::runtimes::cgroup::Cgroup;
 use crate::runtimes::memory_kills::SeenKills;
@@ -137,6 +138,8 @@ pub(super) struct CreateRequests {
     pub(super) body: ContainerCreateBody,
     /// One that exists briefly before it, and fills its [new volumes](super::new_volumes).
     pub(super) filler: Option<ContainerCreateBody>,
+    /// What the task's container needs in its working directory.
+    pub(super) workdir: Option<WorkdirSetup>,
 }
 
 /// Creates and starts a container, and returns its id. `ports` is `None` if it is not in the machine's network. The guard
@@ -152,7 +155,7 @@ pub(super) async fn start_container(
     silence: &mut EngineSilence,
 ) -> Result<String, RuntimeError> {
     let (api, name) = (api.clone(), container_name(task));
-    let CreateRequests { body, filler } = requests;
+    let CreateRequests { body, filler, workdir } = requests;
     let (created, mut is_created) = oneshot::channel();
     let step = system::tasks::spawn(async move {
         let mut starting = pin!(async {
@@ -162,7 +165,7 @@ pub(super) async fn start_container(
                 let _turn = FILLING.lock().await;
                 discard(&api, &create(&api, &name, filler).await?).await;
             }
-            create_and_start(&api, &name, body, ports, relay, created).await
+            create_and_start(&api, &name, body, workdir, ports, relay, created).await
         });
         let started = timeout(REMOVAL_DELAY_MAX, &mut starting).await;
         drop(guard);
@@ -206,6 +209,7 @@ async fn create_and_start(
     api: &bollard::Docker,
     name: &str,
     mut body: ContainerCreateBody,
+    workdir: Option<WorkdirSetup>,
     ports: Option<HostPorts>,
     relay: Option<FirstReader>,
     created: oneshot::Sender<()>,
@@ -223,6 +227,12 @@ async fn create_and_start(
     if created.send(()).is_err() {
         discard(api, &id).await;
         return Err(RuntimeError::Failed("the launch was cancelled".to_owned()));
+    }
+    if let Some(workdir) = workdir
+        && let Err(error) = workdir.apply(&id).await
+    {
+        discard(api, &id).await;
+        return Err(error);
     }
     if let Some(relay) = relay
         && let Err(error) = relay.attach(&id).await
@@ -538,7 +548,7 @@ mod tests {
         let (created, is_created) = oneshot::channel();
         drop(is_created);
         let body = ContainerCreateBody::default();
-        assert!(create_and_start(&api, "mesos-1", body, None, None, created).await.is_err());
+        assert!(create_and_start(&api, "mesos-1", body, None, None, None, created).await.is_err());
         assert_eq!(*removed.lock().unwrap(), ["/v1.41/containers/late"]);
     }
 

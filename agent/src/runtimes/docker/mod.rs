@@ -42,6 +42,7 @@ mod unseen_exits;
 mod usage;
 mod volume_parts;
 mod volumes;
+mod workdir;
 mod written_volumes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -404,7 +405,8 @@ impl DockerRuntime {
         }
         let relay = self.first_reader(launch, &mut body);
         let cpu_shares = usage::cpu_shares(body.host_config.as_ref());
-        let requests = container::CreateRequests { body, filler };
+        let workdir = workdir::WorkdirSetup::of(&self.exec_transport.version, launch).await;
+        let requests = container::CreateRequests { body, filler, workdir };
         let starting =
             container::start_container(&self.api, &launch.task, requests, ports, relay, guard, &mut silence);
         let id = container::report_if_slow(starting, &progress).await?;
@@ -788,6 +790,10 @@ impl Runtime for DockerRuntime {
 
     async fn write_files(&self, at: &TaskPath, archive: TransferBody) -> TransferResult<()> {
         copy::write(&self.exec_transport.version, at, archive).await
+    }
+
+    fn container_files(&self) -> Option<&dyn crate::task::ContainerFiles> {
+        Some(self)
     }
 
     async fn log_file(&self, task: &TaskId) -> Option<PathBuf> {

@@ -27,7 +27,7 @@ pub enum CopyEnd {
 
 #[derive(Debug, Default, Args)]
 pub struct CollectArgs {
-    /// Fetch this file or directory of the sandbox when the run has ended, even if it failed; may be repeated. With several
+    /// Fetch this file or directory of the working directory when the run has ended, even if it failed; may be repeated. With several
     /// instances or indexes, each gets a directory with its name. With --no-wait, `clusterctl collect` fetches it later.
     #[arg(long, value_name = "PATH", value_parser = sandbox_path)]
     pub collect: Vec<PathBuf>,
@@ -37,14 +37,14 @@ pub struct CollectArgs {
     /// Keep the output and what --collect names for this long after the run; 7d with --no-wait or --collect.
     #[arg(long, value_name = "DURATION", value_parser = seconds, conflicts_with = "job")]
     pub keep: Option<u32>,
-    /// Directory of the sandbox that the next attempt gets, on any machine, after an eviction, a drain or a failure, along with
+    /// Directory, relative to the working directory, that the next attempt gets, on any machine, after an eviction, a drain or a failure, along with
     /// what --collect names. A command then has 3 --retries by default, and 30 seconds to exit after SIGTERM.
     #[arg(long, value_name = "DIR", value_parser = sandbox_path, conflicts_with = "job")]
     pub checkpoint: Option<PathBuf>,
     /// Also save it at this interval, in case the machine is lost; 5m by default.
     #[arg(long, value_name = "DURATION", value_parser = seconds, requires = "checkpoint")]
     pub checkpoint_interval: Option<u32>,
-    /// A file in it that the program writes last, such as ckpt/done. Nothing is saved while a file beside or below it is newer.
+    /// A file in it that the program writes last, such as ckpt/done, if its saves differ in their files or order. Nothing is saved while a file beside or below it is newer.
     #[arg(long, value_name = "FILE", value_parser = sandbox_path, requires = "checkpoint")]
     pub checkpoint_marker: Option<PathBuf>,
     /// Continue from the checkpoint of your last run of the job, after a time limit or a failure. --resume=previous takes the one before
@@ -70,7 +70,7 @@ pub(super) fn copy_end(text: &str) -> Result<CopyEnd, String> {
 /// Parses a path in a sandbox. The sandbox itself is the empty path.
 pub(super) fn sandbox_path(text: &str) -> Result<PathBuf, &'static str> {
     spec::job::saved_files::sandbox_path(text)
-        .ok_or("only the sandbox outlasts a task, so give a path relative to it, such as `out`")
+        .ok_or("give a path relative to the task's working directory or its sandbox, such as `out`")
 }
 
 /// Needs a unit, since `--keep 30` is hardly meant as seconds.

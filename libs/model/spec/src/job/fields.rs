@@ -24,17 +24,20 @@ const MEANINGS: &[(&str, &str)] = &[
     ("enabled", "Whether the schedule starts runs."),
     ("run", "What a run does."),
     ("results", "Keeps the output of each task in the cluster's store. Metronome does not have this field."),
-    ("results.paths", "Files and directories of the sandbox that are kept with it."),
+    (
+        "results.paths",
+        "Files and directories that are kept with it, relative to the working directory or the sandbox.",
+    ),
     ("keepSeconds", "How long they are kept after the end of the run; a week without it."),
     (
         "checkpoint",
         "A directory that the next attempt gets, on any machine. Metronome does not have this field.",
     ),
-    ("checkpoint.path", "Required. Its path in the sandbox."),
+    ("checkpoint.path", "Required. Its path, relative to the working directory or the sandbox."),
     ("checkpoint.intervalSeconds", "Time between two saves while the task runs; 300 without it."),
     (
         "checkpoint.marker",
-        "A file in it that the program writes last, by its path in the sandbox. Nothing is saved while a file beside or below it is newer.",
+        "A file in it that the program writes last, by its whole relative path. Nothing is saved while a file beside or below it is newer.",
     ),
     ("cpus", "Cores that are reserved for each task."),
     ("mem", "Memory that is reserved for each task, in MiB. A task that uses more is killed."),

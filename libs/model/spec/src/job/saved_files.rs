@@ -9,6 +9,9 @@ use crate::validation::violation::Violation;
 
 /// Every record in the store repeats the paths.
 const PATH_BYTES_MAX: usize = 255;
+/// A pattern would match nothing, which shows only after the run.
+const WILDCARDS: [char; 2] = ['*', '?'];
+const NO_PATTERN: &str = "must not be a pattern: name each file, or a directory that has them";
 
 /// Normalizes a path in a sandbox; `None` if it leads elsewhere. The sandbox itself is the empty path.
 pub fn sandbox_path(text: &str) -> Option<PathBuf> {
@@ -33,6 +36,7 @@ pub(super) fn violations(job: &Job) -> Vec<Violation> {
         format!("must be relative to the sandbox, without `..`, and have at most {PATH_BYTES_MAX} bytes");
     if let Some(ResultsSpec { paths, keep_seconds }) = &job.results {
         require(paths.iter().all(|path| parse(path).is_some()), "/results/paths", &relative);
+        require(!paths.iter().any(|path| path.contains(WILDCARDS)), "/results/paths", NO_PATTERN);
         require(
             paths.len() <= RESULT_PATHS_MAX,
             "/results/paths",
@@ -47,6 +51,7 @@ pub(super) fn violations(job: &Job) -> Vec<Violation> {
     if let Some(checkpoint) = &job.checkpoint {
         let path = parse(&checkpoint.path);
         require(path.is_some(), "/checkpoint/path", &relative);
+        require(!checkpoint.path.contains(WILDCARDS), "/checkpoint/path", NO_PATTERN);
         let is_inside = |marker: &str| {
             parse(marker)
                 .zip(path.as_ref())

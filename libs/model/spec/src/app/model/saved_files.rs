@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct ResultsSpec {
-    /// Files and directories in the sandbox.
+    /// Files and directories in the working directory or the sandbox.
     pub paths: Vec<String>,
     /// Counted from the end of the run.
     pub keep_seconds: u32,
@@ -22,7 +22,7 @@ impl Default for ResultsSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct CheckpointSpec {
-    /// Its place in the sandbox.
+    /// Its place in the working directory or the sandbox.
     pub path: String,
     /// Shortest time between two saves while the task runs.
     pub interval_seconds: u32,
