@@ -116,11 +116,10 @@ fn a_colleague_who_uses_the_same_name_changes_neither_a_rerun_nor_what_a_run_has
     ensure!(said.contains("changed by bob after your last run"), "{said}");
     lab.ok(&ann, &format!("{hers} --failed -- test $GANTRY_INDEX = 1"))?;
 
-    // The saved job is hers again. Bob is told once.
-    for is_news in [true, false] {
-        let said = lab.expect(&bob, "run --job=vision.sweep", 1)?;
-        assert_eq!(said.contains("warning: ann has changed the job"), is_news, "{said}");
-    }
+    // The saved job is hers again, and Bob runs it only if he says so.
+    let said = lab.expect(&bob, "run --job=vision.sweep", 1)?;
+    let (_, advice) = said.split_once("as it is now: clusterctl ").context(said.clone())?;
+    ensure!(said.contains("changed by ann") && lab.ok(&bob, advice)?.contains("vision.sweep/"), "{said}");
     Ok(())
 }
 

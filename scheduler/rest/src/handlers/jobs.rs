@@ -421,11 +421,25 @@ pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
     })?;
     let awaits = state::AwaitedRuns { runs, needs_one: after_any && !after.is_empty() };
     let runs_saved_job = definition.is_none() && resumes.is_none();
+    if runs_saved_job && request.query.flag("own", false) {
+        check_not_taken_over(api, request, &job, only_failed)?;
+    }
     let warning = if runs_saved_job { replacement_warning(api, request, &job) } else { None };
 
-    let command = Command::Job(
-        RunRequest { job, is_attached, env, only_failed, resumes, resumed_run, awaits, definition }.into(),
-    );
+    let continues = only_failed || resumes.is_some();
+    let prefers_own_runs = continues && level >= state::FeatureLevel::LEVEL_20;
+    let run = RunRequest {
+        job,
+        is_attached,
+        env,
+        only_failed,
+        resumes,
+        resumed_run,
+        awaits,
+        definition,
+        prefers_own_runs,
+    };
+    let command = Command::Job(run.into());
     let run = match changes::propose(api, command).await? {
         Outcome::RunStarted { id } => id,
         Outcome::Refused(refusal) => return Err(refusal.into()),
@@ -435,6 +449,30 @@ pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
     let info = state.run_info(&run).ok_or_else(ApiError::internal)?;
     let created = response::json(StatusCode::CREATED, &new_run(info, FieldSet::of(&request.query)));
     Ok(response::with_warnings(created, warning.as_slice()))
+}
+
+/// Refuses a client that means its own job if the name now stands for somebody else's work.
+fn check_not_taken_over(
+    api: &ApiContext,
+    request: &ApiRequest,
+    job: &JobId,
+    only_failed: bool,
+) -> ApiResult<()> {
+    let state = api.cluster.unrestricted().state();
+    let Ok(client) = &request.principal else { return Ok(()) };
+    // The message names a submitter, so the client has to see the job.
+    find(&api.cluster.state(), job)?;
+    let Some(other) = state.job_taken_over_by(job, &as_submitter(&state, &client.name)) else {
+        return Ok(());
+    };
+    if only_failed {
+        return Err(ApiError::conflict(JobRefusal::Replaced { by: other.name.clone() }.to_string()));
+    }
+    Err(ApiError::conflict(format!(
+        "The job was changed by {} after your last run, so this run would have that definition. Repeat your own command or file. To \
+         run the job as it is now: clusterctl jobs start {job}",
+        other.name
+    )))
 }
 
 /// Returns a warning if the saved job is no longer the one that the client has last run, because a colleague has changed it.

@@ -197,6 +197,7 @@ impl Command {
             {
                 FeatureLevel::LEVEL_19
             }
+            Command::Job(JobCommand::StartWith(run)) if run.prefers_own_runs => FeatureLevel::LEVEL_20,
             Command::Job(JobCommand::StartWith(run)) if run.definition.is_some() => FeatureLevel::LEVEL_19,
             Command::Job(
                 JobCommand::SizeGang(_) | JobCommand::GrowGang(_) | JobCommand::PlaceBackupTask { .. },

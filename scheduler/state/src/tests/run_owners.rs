@@ -93,6 +93,7 @@ impl Lab {
         let request = RunRequest {
             resumes: Some(CheckpointChoice::Latest),
             resumed_run: run.cloned(),
+            prefers_own_runs: true,
             ..RunRequest::of(job_id("train"))
         };
         let run = self.by(name, request.into())?.unwrap();
@@ -194,11 +195,38 @@ fn a_persons_last_run_stays_however_often_a_colleague_uses_the_name() {
 }
 
 #[test]
-fn a_run_whose_token_is_gone_can_be_resumed_with_another() {
+fn a_run_whose_token_is_gone_is_resumed_only_by_its_name() {
     let mut lab = Lab::new();
-    lab.train("ann", "hers");
+    lab.train("bob", "his");
+    let hers = lab.train("ann", "hers");
     lab.test.state.access.tokens.remove("ann");
-    assert_eq!(lab.resume("bob", None).unwrap(), "hers");
+    assert!(lab.resume("eve", None).unwrap_err().contains(&format!("--resume={}", hers.name())));
+    assert_eq!(lab.resume("bob", None).unwrap(), "his");
+    assert_eq!(lab.resume("bob", Some(&hers)).unwrap(), "hers");
+}
+
+#[test]
+fn failed_indexes_are_those_of_ones_own_run_and_not_of_a_revoked_token() {
+    let mut lab = Lab::new();
+    let array = |indexes: &str| json!({"array": {"indexes": indexes}});
+    for (name, indexes) in [("bob", "0-1"), ("ann", "5-9")] {
+        lab.save(name, array(indexes), json!({"cmd": name})).unwrap();
+        let run = lab.start(name);
+        lab.by(name, JobCommand::Stop { run, reason: StopReason::Requested }).unwrap();
+    }
+    lab.test.state.access.tokens.remove("ann");
+    let bob = Submitter { name: "bob".into(), unix_user: None };
+    assert_eq!(&*lab.test.state.job_taken_over_by(&job_id("train"), &bob).unwrap().name, "ann");
+
+    let definition = Some(job("train", array("0-1"), json!({"cmd": "bob"})));
+    let rerun = RunRequest {
+        only_failed: true,
+        prefers_own_runs: true,
+        definition,
+        ..RunRequest::of(job_id("train"))
+    };
+    let run = lab.by("bob", rerun.into()).unwrap().unwrap();
+    assert_eq!(lab.test.state.runs[&run].info.array.as_ref().unwrap().pending(), 2);
 }
 
 #[test]

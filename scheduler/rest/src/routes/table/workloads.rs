@@ -429,6 +429,7 @@ pub(super) static ROUTES: &[Route] = &[
             .may_take::<api::RunParameters>().returns::<api::RunDetails>().with_status(201).query(&[
                 Field("attach", Flag, "Its tasks spool their output for the client, and wait while the spool is full."),
                 Field("failed", Flag, "An array runs only the indexes that have not succeeded in its last run."),
+                Field("own", Flag, "Refuses if somebody else has changed the job since the caller's last run, and has run it."),
                 EXTENSIONS,
             ]),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs"]),

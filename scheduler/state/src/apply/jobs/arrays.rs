@@ -40,7 +40,10 @@ impl ApplyContext<'_> {
         }
 
         let ended = entry.ended_runs();
-        let own = ended.iter().find(|run| !self.state.is_colleagues(&run.info.submitter, client));
+        let own = ended.iter().find(|run| match request.prefers_own_runs {
+            true => run.info.submitter.is(client),
+            false => !self.state.is_colleagues(&run.info.submitter, client),
+        });
         indexes_left_by(own.or(ended.first()).copied(), request.definition.as_ref().unwrap_or(&entry.job))
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base::cold::ColdCollect;
 use base::ids::{JobId, RunId, TaskId, TreeId, TreeKey};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::job::saved_files::sandbox_path;
 use spec::job::{Job, index_name};
@@ -19,6 +20,8 @@ use crate::model::{
 
 /// After this many failures without a new checkpoint, one attempt gets the previous one. A single failure may have any cause.
 const FAILURES_BEFORE_PREVIOUS: usize = 2;
+/// Time in which files that were just written get to the store.
+const FIRST_SAVE_SECONDS: u64 = 5;
 
 /// One of the two checkpoints of each instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +128,46 @@ impl State {
         if keeps_previous || !self.feature_level().since_0_6() { latest } else { previous }
     }
 
+    /// Returns the checkpoint directory of a run if no instance has saved anything from it, although the run has ended or has worked
+    /// for an interval. Its name is probably not the one that the program writes.
+    pub fn empty_checkpoint(&self, id: &RunId, now: Timestamp) -> Option<&str> {
+        let (info, spec) = match self.runs.get(id) {
+            Some(run) => {
+                let spec = run.job.checkpoint.as_ref()?;
+                let due =
+                    run.info.started_at?.plus_seconds(u64::from(spec.interval_seconds) + FIRST_SAVE_SECONDS);
+                if now < due {
+                    return None;
+                }
+                (&run.info, spec)
+            }
+            None => {
+                let entry = self.job(&id.job)?;
+                let run = entry.ended_run(id)?;
+                let job = match &run.job {
+                    Some(job) => job,
+                    None if entry.changed_at <= run.info.created_at => &entry.job,
+                    None => return None,
+                };
+                // A run that has saved a checkpoint may have lost it since, to its time or to a later run.
+                let keep_seconds = job.results.clone().unwrap_or_default().keep_seconds;
+                let active = self.runs_of(&id.job).map(|run| &run.info);
+                let mut others = active.chain(entry.ended_runs().into_iter().map(|run| &run.info));
+                if now >= run.ended_at.plus_seconds(keep_seconds.into())
+                    || others.any(|other| other.resumed.as_ref() == Some(id))
+                {
+                    return None;
+                }
+                (&run.info, job.checkpoint.as_ref()?)
+            }
+        };
+        let has_failed_to_save = info.save_failure.as_ref().is_some_and(|failure| failure.is_checkpoint);
+        let saved = self.saved_of_run(id);
+        let has_directory =
+            saved.iter().any(|(.., files)| files.is_checkpoint && files.has_directory(&spec.path));
+        if has_directory || has_failed_to_save || info.attempts_count == 0 { None } else { Some(&spec.path) }
+    }
+
     /// Returns the runs of a job that have a checkpoint in the store.
     pub(crate) fn runs_with_checkpoints(&self, job: &JobId) -> BTreeSet<RunId> {
         let kept =
@@ -139,6 +182,7 @@ impl State {
             request.resumed_run.as_ref().filter(|_| !mutants::is_enabled(mutants::Mutant::ResumeLatestRun));
         let is_meant = |run: &RunInfo| match named {
             Some(named) => *named == run.id,
+            None if request.prefers_own_runs => run.submitter.is(client) || run.submitter.name.is_empty(),
             None => !self.is_colleagues(&run.submitter, client),
         };
         let refuse = |reason| Err(JobRefusal::NotResumable(reason));
@@ -160,6 +204,12 @@ impl State {
                         "the store has no checkpoint of {run}; if a later run has taken it over, resume that one"
                     )
                 }
+                (None, Some(other)) if !self.is_colleagues(&other.info.submitter, client) => format!(
+                    "none of your runs of {id} has a checkpoint. To continue that of {}, who has no token any more: clusterctl run \
+                     --job {id} --resume={}",
+                    other.info.submitter.name,
+                    other.info.id.name()
+                ),
                 (None, Some(other)) => format!(
                     "none of your runs of {id} has a checkpoint. That of {} belongs to {}",
                     other.info.id, other.info.submitter.name

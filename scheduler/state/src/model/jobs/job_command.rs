@@ -80,6 +80,8 @@ pub struct RunRequest {
     /// What to run, in place of the job as it is saved or the definition of a resumed run. A client sends what it has just saved,
     /// since a colleague may save the same job in between.
     pub definition: Option<Arc<Job>>,
+    /// Whether the run of a revoked token counts as somebody else's when the run to resume or to repeat is chosen.
+    pub prefers_own_runs: bool,
 }
 
 base::tagged_fields!(RunRequest {
@@ -91,6 +93,7 @@ base::tagged_fields!(RunRequest {
     6 awaits = AwaitedRuns::default();
     7 resumed_run = None;
     8 definition = None;
+    9 prefers_own_runs = false;
 });
 base::serde_as_tagged_fields!(RunRequest);
 
@@ -109,6 +112,7 @@ impl RunRequest {
             resumed_run: None,
             awaits: AwaitedRuns::default(),
             definition: None,
+            prefers_own_runs: false,
         }
     }
 }

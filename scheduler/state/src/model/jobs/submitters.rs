@@ -65,8 +65,27 @@ impl State {
     /// Returns the colleague who has changed a job since the latest run of it that `client` has started. Two people who use one name
     /// replace each other's job, and the saved one is then not what `client` expects.
     pub fn job_replaced_by(&self, job: &JobId, client: &Submitter) -> Option<&Submitter> {
+        let saved_by = self.job_changed_by(job, client)?;
+        self.is_colleagues(saved_by, client).then_some(saved_by)
+    }
+
+    /// Returns somebody else who has changed a job since the latest run of `client`, and has run it. They use the name for work of
+    /// their own, unlike one who maintains the job for others. Their token may be gone.
+    pub fn job_taken_over_by(&self, job: &JobId, client: &Submitter) -> Option<&Submitter> {
+        let saved_by = self.job_changed_by(job, client)?;
         let entry = self.job(job)?;
-        if !self.is_colleagues(&entry.saved_by, client) {
+        let active = self.runs_of(job).map(|run| &run.info);
+        let mut runs = active.chain(entry.ended_runs().into_iter().map(|run| &run.info));
+        let has_run_it = runs.any(|run| {
+            let is_requested = run.planned_for.is_none() && run.triggered_by.is_none();
+            is_requested && run.submitter.is(saved_by) && run.created_at >= entry.changed_at
+        });
+        has_run_it.then_some(saved_by)
+    }
+
+    fn job_changed_by(&self, job: &JobId, client: &Submitter) -> Option<&Submitter> {
+        let entry = self.job(job)?;
+        if entry.saved_by.is(client) || entry.saved_by.name.is_empty() {
             return None;
         }
 
