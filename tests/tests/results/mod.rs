@@ -4,6 +4,8 @@ mod elastic;
 mod output;
 mod pytorch;
 mod resuming;
+mod saves;
+mod working_directory;
 
 use std::fs;
 use std::path::Path;

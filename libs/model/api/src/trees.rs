@@ -36,6 +36,8 @@ described_objects! {
         pub expires_at: Option<base::time::Timestamp>,
         /// Why something was not saved.
         pub failure: Option<String>,
+        /// The checkpoint directory, if nothing was saved from it although the run has ended or has worked for an interval.
+        pub empty_checkpoint: Option<String>,
     }
 
     /// A task with files in the store.

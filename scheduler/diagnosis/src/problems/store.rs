@@ -1,6 +1,6 @@
 //! Finds uploads that lack copies, and agents that others cannot get data from.
 
-use state::TreeHealth;
+use state::{SaveFailure, TreeHealth};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
 use crate::reasons::ProblemReason;
@@ -40,7 +40,26 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             reason,
         ))
     });
-    unprotected(view).chain(unsaved)
+    unprotected(view).chain(unsaved).chain(empty_checkpoints(view))
+}
+
+/// Returns a problem for each job with an active run that has nothing in its checkpoint directory. It is only a notice, since the
+/// program may be on the way to its first save.
+fn empty_checkpoints(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    let state = view.state;
+    state.jobs.values().filter_map(move |entry| {
+        let mut runs = state.runs_of(&entry.job.id).filter(|run| run.info.save_failure.is_none());
+        let (run, path) =
+            runs.find_map(|run| Some((&run.info, state.empty_checkpoint(&run.info.id, view.now)?)))?;
+        let failure = SaveFailure {
+            task: run.task_id(0, 1),
+            is_checkpoint: true,
+            reason: format!("{path} has no files so far, so a retry would start from the beginning"),
+        };
+        let reason = ProblemReason::FilesNotSaved(run.id.clone(), failure.into());
+        let job = entry.job.id.to_string();
+        Some(Problem::new(Severity::Notice, ProblemKind::Job, job, ProblemCause::FilesNotSaved, reason))
+    })
 }
 
 fn unprotected(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {

@@ -28,7 +28,9 @@ pub(crate) fn budget(api: &ApiContext, job: &str) -> ApiResult {
 
 /// `GET /v1/jobs/{jobId}/runs/{runId}/results`.
 pub(crate) fn list(api: &ApiContext, job: &str, run: &str) -> ApiResult {
-    Ok(response::ok(&run_results(&api.cluster.state(), &run_id(&job_id(job)?, run)?)))
+    let (state, run) = (api.cluster.state(), run_id(&job_id(job)?, run)?);
+    let empty_checkpoint = state.empty_checkpoint(&run, system::clock::now()).map(str::to_owned);
+    Ok(response::ok(&api::RunResults { empty_checkpoint, ..run_results(&state, &run) }))
 }
 
 /// `DELETE /v1/jobs/{jobId}/runs/{runId}/results`.

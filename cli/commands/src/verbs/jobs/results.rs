@@ -25,6 +25,9 @@ use crate::lookups::jobs::{job_id, last_run, run_id, run_named, run_path, runs_b
 use crate::output::table::{in_one_unit, text};
 use crate::output::terminal;
 
+/// Time between two questions whether a run has its first checkpoint.
+const CHECKPOINT_POLL: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// Adds to a job what the options keep. What 0.4 could do works as it did, from sandboxes, until the whole cluster is upgraded.
 pub(super) async fn add_options(
     master: &MasterClient,
@@ -104,7 +107,45 @@ async fn find_run(master: &MasterClient, text: &str) -> anyhow::Result<RunId> {
 
 /// Returns why results or a checkpoint of a run are not in the store. It is only a note, so it fails no command.
 pub(super) async fn save_failure(master: &MasterClient, id: &RunId) -> Option<String> {
-    master.get::<RunResults>(&format!("{}/results", run_path(id))).await.ok()?.failure
+    let saved = master.get::<RunResults>(&format!("{}/results", run_path(id))).await.ok()?;
+    saved.failure.or(saved.empty_checkpoint.as_deref().map(empty_checkpoint_note))
+}
+
+fn empty_checkpoint_note(path: &str) -> String {
+    format!(
+        "the run has no checkpoint: nothing was saved from {path}, since the program has written no files there"
+    )
+}
+
+/// Waits for `following` a run, and says meanwhile if its checkpoint directory stays empty.
+pub(super) async fn with_checkpoint_watch<T>(
+    master: &MasterClient,
+    id: &RunId,
+    job: &Value,
+    following: impl Future<Output = T>,
+) -> T {
+    let watching = async {
+        while job["checkpoint"].is_object() {
+            tokio::time::sleep(CHECKPOINT_POLL).await;
+            let Ok(saved) = master.get::<RunResults>(&format!("{}/results", run_path(id))).await else {
+                continue;
+            };
+            if let Some(path) = &saved.empty_checkpoint {
+                let note = format!("{path} has no files so far, so a retry would start from the beginning");
+                // Not waited for: the reader of the output may pause.
+                system::tasks::spawn_blocking(move || terminal::print_error(&note));
+                break;
+            }
+            if saved.checkpoint_path.as_deref() == job["checkpoint"]["path"].as_str() {
+                break;
+            }
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        followed = Box::pin(following) => followed,
+        never = watching => never,
+    }
 }
 
 /// Returns the options of a run that are not a part of its job, each after a space.
@@ -115,7 +156,7 @@ pub(super) fn unsaved_options(args: &RunArgs) -> String {
 }
 
 /// Says what a run that has ended could not save, and what can be done with its checkpoint. Returns whether it has saved none,
-/// without a failure.
+/// and the masters know no reason.
 pub(super) async fn report_saved(
     master: &MasterClient,
     id: &RunId,
@@ -126,6 +167,11 @@ pub(super) async fn report_saved(
         return false;
     };
     saved.failure.iter().for_each(|failure| terminal::print_error(failure));
+    // It may have snapshots all the same, which have only results.
+    if let Some(path) = &saved.empty_checkpoint {
+        terminal::print_error(&empty_checkpoint_note(path));
+        return false;
+    }
     if !saved.checkpoints.is_empty() {
         // A resumed run keeps the results of its definition, also without --collect.
         if ended.status() == RunPhase::Success && !saved.paths.is_empty() && options.is_empty() {
@@ -170,7 +216,8 @@ pub(super) async fn unresumed_note(
     let before = runs_before(master, id).await.ok()?.into_iter().next()?;
     let RunFiles { id, run, saved } = RunFiles::of_one(master, before).await.ok()?;
     let is_own = run.submitter.as_deref() == submitter;
-    (is_own && run.status() != RunPhase::Success && !saved.checkpoints.is_empty()).then(|| {
+    let has_checkpoint = !saved.checkpoints.is_empty() && saved.empty_checkpoint.is_none();
+    (is_own && run.status() != RunPhase::Success && has_checkpoint).then(|| {
         format!(
             "note: this run starts from the beginning. --resume={} would continue the one before it",
             id.name()

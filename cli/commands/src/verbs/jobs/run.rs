@@ -352,15 +352,14 @@ async fn run_to_end(
         return Ok(ExitCode::SUCCESS);
     }
     let following = async {
-        let ended = follow(master, output, args, job, &run, input).await?;
+        let following = follow(master, output, args, job, &run, input);
+        let ended = super::results::with_checkpoint_watch(master, &run, job, following).await?;
         if (saves_files(job) || may_differ)
             && report_saved(master, &run, &ended.ended, &unsaved_options(args)).await
             && ended.ended.status() != RunPhase::Success
             && let Some(path) = job["checkpoint"]["path"].as_str()
         {
-            terminal::print_error(&format!(
-                "the run has no checkpoint: nothing was saved from {path} in its sandbox"
-            ));
+            terminal::print_error(&format!("the run has no checkpoint: nothing was saved from {path}"));
         }
         anyhow::Ok(ended)
     };
@@ -492,7 +491,10 @@ async fn start(
     };
     let definition = definition_of_run(job, args, input);
     let job = job_id(job)?;
-    let path = format!("/v1/jobs/{job}/runs{query}");
+    let mut path = format!("/v1/jobs/{job}/runs{query}");
+    if args.job.is_some() {
+        path += if query.is_empty() { "?own=true" } else { "&own=true" };
+    }
     let parameters = Some(json!(RunParameters { definition, ..parameters_of(args) }))
         .filter(|parameters| *parameters != json!({}));
     let mut request = pin!(master.call(Method::POST, &path, parameters.as_ref()));
