@@ -88,7 +88,7 @@ pub struct RestoreBackupArgs {
     /// Further shared volumes to restore together with it.
     #[arg(value_name = "VOLUME", conflicts_with_all = ["into", "file"])]
     pub others: Vec<String>,
-    /// Take the last backup up to this time, such as 2026-01-31T12:00:00Z, or 2d for two days ago [default: the latest].
+    /// Take the last backup up to this time, such as 2026-01-31T12:00:00Z, 2026-01-31, or 2d for two days ago [default: the latest].
     #[arg(long, value_name = "TIME", value_parser = past_time)]
     pub at: Option<Timestamp>,
     /// Restore into another app or volume. A shared volume is created if it is missing.
@@ -111,11 +111,7 @@ pub struct RestoreBackupArgs {
     pub dump: bool,
 }
 
-/// Parses a time, or how long ago it was.
+/// Parses a time, a day, or how long ago it was.
 pub(super) fn past_time(text: &str) -> Result<Timestamp, String> {
-    text.parse().or_else(|_| {
-        let ago =
-            duration(text).map_err(|_| "use a time such as 2026-01-31T12:00:00Z, or 2d for two days ago")?;
-        Ok(Timestamp::from_millis(system::clock::now().millis().saturating_sub(ago.as_millis() as u64)))
-    })
+    base::past_time::parse(text, system::clock::now()).map_err(|error| error.to_string())
 }

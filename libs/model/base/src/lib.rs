@@ -9,6 +9,7 @@ pub mod fence;
 pub mod hex;
 pub mod ids;
 pub mod limits;
+pub mod past_time;
 pub mod random;
 mod schemas;
 pub mod tagged;
