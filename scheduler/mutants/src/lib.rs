@@ -83,6 +83,8 @@ pub enum Mutant {
     ForgetUnrestored,
     /// A second small backup ends the warning that backups have shrunk.
     ForgetShrinking,
+    /// Backups that were turned off keep their schedule.
+    BackUpWhileOff,
     /// A volume is backed up once the app that has excluded it is removed.
     ForgetExclusion,
     /// The backup of an empty anchor counts as that of its directory, once the two are linked.

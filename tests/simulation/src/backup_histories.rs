@@ -77,11 +77,31 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
     }
     history.change_exclusions()?;
     history.link_host_path()?;
+    history.turn_off_and_on()?;
     crate::replay::check(history.restored.clone(), &mut history.cluster)?;
     history.rehearse()
 }
 
 impl BackupHistory {
+    /// While backups are off nothing is due, whatever is asked for, and the last backup of each volume stays known.
+    fn turn_off_and_on(&mut self) -> Result<(), String> {
+        let Some(before) = self.cluster.state.backups.clone() else { return Ok(()) };
+        let off = BackupSettings { is_off: true, schedule: "0 3 * * *".into(), ..before.settings.clone() };
+        self.cluster.run(Command::Backup(BackupCommand::Enable(Box::new(off))));
+        self.cluster.run(Command::Backup(BackupCommand::Run { name: "/".into() }));
+
+        let state = State::restore(self.cluster.state.snapshot()).map_err(|error| error.to_string())?;
+        let after = state.backups.as_ref().ok_or("backups that are off have lost their repository")?;
+        if after.round_after(state.now).is_some() || !state.due_backups(state.now).is_empty() {
+            return Err("backups go on although they are off".to_owned());
+        }
+        if before.records.iter().any(|(it, record)| after.record(it).succeeded_at != record.succeeded_at) {
+            return Err("backups that are off have forgotten their last success".to_owned());
+        }
+        self.cluster.run(Command::Backup(BackupCommand::Enable(Box::new(before.settings.clone()))));
+        Ok(())
+    }
+
     /// Brings a project up and down, with and without the exclusion of its volume.
     fn change_exclusions(&mut self) -> Result<(), String> {
         let (volume, on) = (VolumeKey::first_of_shared("/shop/cache"), self.cluster.agent(0));

@@ -58,6 +58,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::TrustOldVolumes), 30),
     (SimMutant::Master(MasterMutant::ForgetUnrestored), 10),
     (SimMutant::Master(MasterMutant::ForgetShrinking), 30),
+    (SimMutant::Master(MasterMutant::BackUpWhileOff), 10),
     (SimMutant::Master(MasterMutant::ForgetExclusion), 10),
     (SimMutant::Master(MasterMutant::KeepEmptyBackup), 10),
     (SimMutant::Master(MasterMutant::MixInstants), 10),

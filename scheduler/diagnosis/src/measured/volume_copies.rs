@@ -143,8 +143,8 @@ pub fn inventory_findings(state: &State, inventories: &Inventories) -> VolumeFin
             findings.push((key.clone(), VolumeFinding::Missing));
         }
         let strains = stored.iter().flat_map(|copy| &copy.strains);
-        let current =
-            strains.filter(|strain| if strain.is_backup { state.backups.is_some() } else { has_mirror });
+        let current = strains
+            .filter(|strain| if strain.is_backup { state.active_backups().is_some() } else { has_mirror });
         findings.extend(current.map(|strain| (key.clone(), VolumeFinding::Strained(*strain))));
     }
     findings

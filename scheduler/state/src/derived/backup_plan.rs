@@ -42,6 +42,9 @@ impl Backups {
 
     /// Returns the time of the first scheduled round after `time`.
     pub fn round_after(&self, time: Timestamp) -> Option<Timestamp> {
+        if self.settings.is_off && !mutants::is_enabled(Mutant::BackUpWhileOff) {
+            return None;
+        }
         self.settings
             .schedule
             .parse::<Cron>()
@@ -73,6 +76,11 @@ pub fn keep_own_backups(snapshots: &mut Vec<BackupSnapshot>, origin: &str) {
 }
 
 impl State {
+    /// Returns the backups while they are on. Otherwise [`Self::backups`] may still name a repository to restore from.
+    pub fn active_backups(&self) -> Option<&Arc<Backups>> {
+        self.backups.as_ref().filter(|backups| !backups.settings.is_off)
+    }
+
     /// Returns the volumes that may have data, also those that have opted out.
     pub fn volumes_with_data(&self) -> impl Iterator<Item = &Arc<VolumeClaim>> {
         let has_started =
@@ -136,7 +144,7 @@ impl State {
 
     /// Returns the steps to take now, in order. Volumes that apps mount together form one step, so that they are of one instant.
     pub fn due_backups(&self, now: Timestamp) -> Vec<Vec<BackupSubject>> {
-        let Some(backups) = &self.backups else { return Vec::new() };
+        let Some(backups) = self.active_backups() else { return Vec::new() };
         let is_due = |subject: &BackupSubject| {
             backups.records.get(subject).is_some_and(|record| backups.is_due(subject, record, now))
         };

@@ -207,6 +207,7 @@ impl Command {
             {
                 FeatureLevel::LEVEL_19
             }
+            Command::Backup(BackupCommand::Enable(settings)) if settings.is_off => FeatureLevel::LEVEL_20,
             Command::Backup(BackupCommand::NoteMisdated { .. } | BackupCommand::Inherit { .. })
             | Command::Machine(MachineCommand::MarkOff(_) | MachineCommand::Forget { .. }) => {
                 FeatureLevel::LEVEL_19

@@ -121,3 +121,21 @@ fn a_service_is_tied_to_its_machine_only_while_its_anchor_cannot_carry_its_host_
         assert_eq!(gaps, [("/srv/db", obstacle.map(crate::ProtectionGap::Obstacle))]);
     }
 }
+
+#[test]
+fn backups_that_are_off_keep_their_last_success_and_begin_a_round_when_they_are_on_again() {
+    let mut test = TestState::new(0);
+    use_backups(&mut test);
+    let enable = |is_off| {
+        let settings = BackupSettings { repository: "r".into(), is_off, ..BackupSettings::default() };
+        Command::Backup(BackupCommand::Enable(Box::new(settings)))
+    };
+    assert_eq!(enable(true).feature_level(), crate::FeatureLevel::LEVEL_20);
+    test.run(enable(true));
+    finish(&mut test, Cluster, false);
+    let record = test.state.backups.as_ref().unwrap().record(&Cluster);
+    assert!(record.succeeded_at.is_some() && record.failure.is_none());
+    assert_eq!(due_in(&test, 86_400), []);
+    test.run(enable(false));
+    assert_eq!(due_in(&test, 0)[0], Cluster);
+}

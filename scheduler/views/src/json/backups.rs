@@ -19,11 +19,11 @@ pub fn backup_status(state: &State) -> BackupStatus {
         .filter(|claim| !is_listed_as_place(claim))
         .map(|claim| BackupSubject::Volume(claim.key()));
     let others = state
-        .backups
-        .iter()
+        .active_backups()
+        .into_iter()
         .flat_map(|_| state.backup_subjects())
         .filter(|subject| claim_of(state, subject).is_none());
-    let settings = state.backups.as_ref().map(|backups| {
+    let settings = state.active_backups().map(|backups| {
         let settings = &backups.settings;
         BackupSettingsInfo {
             target: settings.location.clone(),
@@ -85,7 +85,7 @@ fn claim_of<'a>(state: &'a State, subject: &BackupSubject) -> Option<&'a VolumeC
 
 /// Describes how a subject has fared.
 pub fn subject_info(state: &State, subject: &BackupSubject) -> BackupSubjectInfo {
-    let backups = state.backups.clone().unwrap_or_default();
+    let backups = state.active_backups().cloned().unwrap_or_default();
     let mut record = backups.record(subject);
     let claim = claim_of(state, subject);
     if claim.is_some_and(|claim| state.has_only_empty_backup(claim)) {
@@ -95,7 +95,9 @@ pub fn subject_info(state: &State, subject: &BackupSubject) -> BackupSubjectInfo
         || *subject == BackupSubject::Cluster && backups.recovery.uploads.is_some();
     let (word, failure) = match record.failure {
         _ if is_restoring => ("restoring", backups.recovery.failures.get(subject).cloned()),
-        _ if state.backups.is_some() && claim.is_some_and(|claim| state.is_excluded_from_backups(claim)) => {
+        _ if state.active_backups().is_some()
+            && claim.is_some_and(|claim| state.is_excluded_from_backups(claim)) =>
+        {
             ("excluded", None)
         }
         failure if record.requests > 0 => ("pending", failure),

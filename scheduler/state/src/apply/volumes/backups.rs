@@ -33,6 +33,8 @@ impl ApplyContext<'_> {
                 if settings.repository != backups.settings.repository {
                     backups = Backups { recovery: backups.recovery, ..Backups::default() };
                     backups.request(self.state.scheduled_backup_subjects());
+                } else if backups.settings.is_off {
+                    backups.request(self.state.scheduled_backup_subjects());
                 }
                 backups.settings = *settings;
                 backups.scheduled_at = now;
@@ -94,6 +96,9 @@ impl ApplyContext<'_> {
                 }
             }
         }
+        if backups.settings.is_off {
+            backups.drop_work();
+        }
         self.state.backups = Some(Arc::new(backups));
         Outcome::Done
     }
@@ -111,6 +116,13 @@ impl BackupRecord {
 }
 
 impl Backups {
+    /// Forgets what waits or has failed, and keeps the last success of each subject.
+    fn drop_work(&mut self) {
+        self.recovery = Default::default();
+        let settled = |record| BackupRecord { requests: 0, failure: None, failures: 0, ..record };
+        self.records = self.records.clone().into_iter().map(|(it, record)| (it, settled(record))).collect();
+    }
+
     /// Keeps the names of removed volumes that have backups, whose records are about to go.
     fn remember_removed(&mut self, is_removed: impl Fn(&VolumeKey) -> bool) {
         for (subject, record) in &self.records {

@@ -85,7 +85,10 @@ impl ApplyContext<'_> {
         }
         let has_left_any =
             state.unavailable_uploads().any(|(_, record)| record.keepers().any(|keeper| keeper == agent));
-        if has_left_any && let Some(backups) = &mut state.backups {
+        if has_left_any
+            && let Some(backups) = &mut state.backups
+            && !backups.settings.is_off
+        {
             Arc::make_mut(backups).recovery.uploads.get_or_insert_with(|| BackupRecovery::LATEST.to_owned());
         }
     }

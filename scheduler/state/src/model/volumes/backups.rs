@@ -10,7 +10,7 @@ use spec::backups::{BackupSubject, Retention};
 
 use crate::model::stored_map::stored_map;
 
-/// The backups of a cluster that has them on.
+/// The backups of a cluster that has a repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backups {
     /// Where and when they are made.
@@ -65,6 +65,8 @@ pub struct BackupSettings {
     pub pause_millis_max: u64,
     /// Whether the directory is on the file system of an agent's volumes.
     pub is_same_disk: bool,
+    /// Whether nothing is written to the repository any more. Its backups can still be listed and restored. Since level 20.
+    pub is_off: bool,
 }
 
 base::tagged_fields!(BackupSettings {
@@ -75,6 +77,7 @@ base::tagged_fields!(BackupSettings {
     5 retention;
     6 pause_millis_max;
     7 is_same_disk = false;
+    8 is_off = false;
 });
 
 /// How one subject has fared.
@@ -138,7 +141,7 @@ base::serde_as_tagged_fields!(Backups, BackupSettings, BackupRecord, BackupRecov
 pub enum BackupCommand {
     /// Turns them on, or changes their settings. Another repository begins with a round.
     Enable(Box<BackupSettings>),
-    /// Turns them off. The repository stays.
+    /// Turns them off and forgets the repository. Since level 20, the leader sets [`BackupSettings::is_off`] instead.
     Disable,
     /// Begins a scheduled round.
     BeginRound,
