@@ -430,6 +430,7 @@ async fn change_many(
         let context = api.state_context(state).with_query(&request.query);
         let changes = redefine_all(context, documents, is_partial, must_exist)?;
         etag::check_creates_only(request, &changes.put)?;
+        etag::check_list(request, state, &changes.put)?;
         Ok((changes, ()))
     };
     let force = request.query.flag("force", false);
@@ -447,11 +448,13 @@ pub(crate) fn plan(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiR
         app => std::slice::from_ref(app),
     };
     let is_partial = request.query.flag("partialUpdate", true);
+    let mut tag = String::new();
     let change = |state: &State| {
         let keeps_extensions = !FieldSet::of(&request.query).is_extended();
         let context =
             StateContext { keeps_extensions, ..api.state_context(state).with_query(&request.query) };
         redefine_all(context, documents, is_partial, false)
+            .inspect(|changes| tag = etag::list_tag(state, &changes.put))
     };
     let force = request.query.flag("force", false);
     let explain = |error: ApiError| match of_other_kind(&document.json) {
@@ -460,7 +463,7 @@ pub(crate) fn plan(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiR
     };
     let response =
         changes::plan(api, force, change, |tried, _| response::ok(&tried.plan)).map_err(explain)?;
-    Ok(document.with_warnings(response))
+    Ok(document.with_warnings(response::with_header(response, header::ETAG, &tag)))
 }
 
 /// Returns the changes that an array of definitions or updates makes to a state.

@@ -2,8 +2,9 @@
 //! app and no group.
 //!
 //! The tag of an app is the version of its definition, that of a group changes with everything in it, and that of a job with
-//! its definition and schedules. Tasks, deployments and runs do not change it.
+//! its definition and schedules. That of a plan changes when one of its apps is created, changed or removed. Tasks, deployments and runs do not change it.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use axum::http::header;
@@ -60,6 +61,26 @@ pub(crate) fn expected_job(request: &ApiRequest, state: &State, id: &JobId) -> A
     let job = state.job(id).map(|entry| entry.job.clone());
     let is_expected = check_if_match(request, id.as_str(), || Vec::from_iter(job.as_deref().map(job_tag)))?;
     Ok(job.filter(|_| is_expected))
+}
+
+/// Returns the tag of the apps that a list replaces or creates, as they are in the state that the list was computed from.
+pub(crate) fn list_tag(state: &State, put: &[PutApp]) -> String {
+    let mut hasher = DefaultHasher::new();
+    for path in put.iter().map(|put| put.app.0.id.as_str()) {
+        let set_by_person = tags_before_autoscaling(state, path).pop().or_else(|| entity_tag(state, path));
+        (path, set_by_person).hash(&mut hasher);
+    }
+    format!("\"{:016x}\"", hasher.finish())
+}
+
+/// Refuses a list of apps whose `If-Match` is not the tag that its plan has now. If an app changes before the list is applied, the
+/// list is computed again, and refused then.
+pub(crate) fn check_list(request: &ApiRequest, state: &State, put: &[PutApp]) -> ApiResult<()> {
+    check_if_match(request, "", || vec![list_tag(state, put)]).map(drop).map_err(|_| {
+        ApiError::modified(
+            "One of these apps was created, changed or removed since their plan was made".to_owned(),
+        )
+    })
 }
 
 /// Refuses a change of apps with `If-None-Match: *` if one of them exists. If one appears before the change is applied, the

@@ -330,7 +330,6 @@ async fn a_request_that_compares_no_versions_is_422_with_if_match() {
     let task = master.task("/g/x", 1, TaskState::Running).await;
     let (task, before) = (format!("/v2/apps/g/x/tasks/{task}?scale=true"), master.cluster.state().index);
     for (method, path) in [
-        ("PUT", "/v2/apps"),
         ("PATCH", "/v2/apps"),
         ("POST", "/v2/apps"),
         ("PUT", "/v1/apply?name=one"),

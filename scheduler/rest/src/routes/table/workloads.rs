@@ -15,7 +15,7 @@ pub(super) static ROUTES: &[Route] = &[
             ]),
         change("POST", Log, Measured, &[], "Creates an app.", |call| Box::pin(apps::create(call.api, call.request, call.body)))
             .query(&[FORCE, STRICT, EXTENSIONS]).takes::<spec::App>().returns::<api::AppInfo>().with_status(201),
-        change("PUT", Log, Measured, &[IfNoneMatch], "Creates or changes several apps with one deployment.",
+        change("PUT", Log, Measured, &[IfMatch, IfNoneMatch], "Creates or changes several apps with one deployment. `If-Match` takes the `ETag` of their plan.",
             |call| Box::pin(apps::put_many(call.api, call.request, call.body)))
             .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES, RELEASE, USER, COMMIT, DIRTY, EXPIRES])
             .takes::<[openapi::NamedAppPatch]>().returns::<api::DeploymentResult>(),
