@@ -133,11 +133,14 @@ export const restoreBackup = checked(async (page) => {
   await act(page, 'Schedule', { Cron: '0 4 1 1 *', Daily: '9' });
   await page.getByText('and 9 daily').waitFor();
   await until('the first round', async () => (await subjects()).every(({ state }) => state === 'ok'));
-  await send(page, 'Restore', { 'App, volume or backup': '/saved', 'As of': '2001-01-01T00:00:00Z' });
+  await page.getByRole('link', { name: 'All backups' }).click();
+  await page.getByRole('link', { name: '/saved' }).first().click();
+  await send(page, 'Restore as of a time', { 'As of': '2001-01-01T00:00:00Z' });
   await page.locator('#notice', { hasText: 'no volume backup from 2001' }).waitFor();
-  await act(page, 'Restore', { 'App, volume or backup': '/saved', 'As of': new Date().toISOString() });
+  await act(page, 'Restore as of a time', { 'As of': new Date().toISOString() });
+  await page.goto('/ui/backups');
   await act(page, 'Disable');
-  await page.getByText('Backups are off').waitFor();
+  await page.getByText('Backups are off').first().waitFor();
   await rest('DELETE', '/v2/apps/saved?force=true&wipe=true');
 });
 

@@ -104,7 +104,7 @@ async function protectData(page) {
   const data = page.locator('[data-key=data]');
   const shows = (text) => data.getByText(text, { exact: true }).waitFor();
   await page.goto('/ui/project/wiki');
-  await shows('not protected');
+  await shows('no copy');
   await act(page, 'Mirror');
   await shows('mirror only');
   const target = `${options.home}/wiki-backups`;

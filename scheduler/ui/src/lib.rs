@@ -22,6 +22,7 @@ mod tests;
 mod topics;
 
 pub use context::{PageContext, ShownOptions, StateFreshness, Viewer};
+pub use pages::backup_list::{BackupCatalog, backup_list};
 pub use pages::log_view::LOG_TASKS_MAX;
 pub use pages::sign_in::SignInPage;
 pub use pages::{agents_with_shown_tasks, render};

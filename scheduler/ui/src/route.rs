@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use base::ids::{AgentId, AppId, JobId, TaskId};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use state::{VolumeClaim, short_task};
 
 /// Characters of a path segment that are encoded.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -131,6 +132,12 @@ pub(super) fn task_url(id: &TaskId, agent: Option<&AgentId>) -> String {
 /// Returns the page of a job.
 pub(super) fn job_url(id: &JobId) -> String {
     format!("/ui/job/{}", segment(id))
+}
+
+/// Returns the list of the backups of a volume.
+pub(super) fn backups_url(claim: &VolumeClaim) -> String {
+    let name = claim.shared_id().map_or_else(|| short_task(&claim.task), str::to_owned);
+    format!("/ui/backups?name={}", segment(&name))
 }
 
 /// Returns the page of an agent.

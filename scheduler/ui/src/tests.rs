@@ -6,6 +6,7 @@ mod load;
 mod pages;
 mod pods;
 mod projects;
+mod recoveries;
 mod resources;
 mod routes;
 mod shares;

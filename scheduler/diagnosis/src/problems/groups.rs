@@ -142,7 +142,9 @@ impl<'a> KnownCauses<'a> {
                 Some(entry) => self.of_app(&entry.app.id, &problem.reason),
                 None => Vec::new(),
             },
-            (_, ProblemCause::Mirror) => self.on_absent_host(problem.host.as_deref().unwrap_or_default()),
+            (_, ProblemCause::Mirror | ProblemCause::DataAway) => {
+                self.on_absent_host(problem.host.as_deref().unwrap_or_default())
+            }
             (_, ProblemCause::Backup) if !self.absent.is_empty() => {
                 let volumes = self
                     .state

@@ -1,10 +1,10 @@
 //! Finds mirrors that are missing or old, and failovers that are due, impossible or have lost writes.
 
-use state::{MirrorRefusal, Presence, Volume, VolumeClaim, VolumeRefusal, VolumeTransferKind, short_task};
+use state::{MirrorRefusal, Presence, Volume, VolumeClaim, VolumeRefusal, VolumeTransferKind};
 
 use super::{ClusterView, EXPECTED_MILLIS, Problem, ProblemCause, ProblemKind, Severity};
 use crate::measured::volume_copies::VolumeFinding;
-use crate::reasons::{ExpectedBack, MirrorProblem, ProblemReason, Recovery};
+use crate::reasons::{ExpectedBack, MirrorProblem, ProblemReason, Recovery, RecoverySource};
 
 /// How long a failover is reported.
 const FAILOVER_SHOWN_MILLIS: u64 = 24 * 3_600_000;
@@ -90,6 +90,11 @@ fn obstacle(view: ClusterView<'_>, set: &Volume<'_>) -> Option<VolumeRefusal> {
     set.check_automatic(view.now).and_then(|()| Ok(set.check_leases()?)).err()
 }
 
+fn best_recovery(view: ClusterView<'_>, set: &Volume<'_>, is_away: bool) -> Option<Recovery> {
+    let copy = Recovery::of_newest_copy(view.state, set, view.set_aside, is_away);
+    copy.or_else(|| Recovery::of(view.state, set, is_away))
+}
+
 fn awaited_stop(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProblem> {
     set.first().copies.transfer.as_ref().filter(|transfer| transfer.kind == VolumeTransferKind::Failover)?;
     let host = view.state.host_of(&set.tasks().next()?.agent);
@@ -98,7 +103,7 @@ fn awaited_stop(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProblem
 
 fn dead_disk(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProblem> {
     let obstacle = obstacle(view, set).filter(|_| set.failover().is_some());
-    Some(MirrorProblem::DeadDisk { recovery: Recovery::of(view.state, set, true)?, obstacle })
+    Some(MirrorProblem::DeadDisk { recovery: best_recovery(view, set, true)?, obstacle })
 }
 
 fn without_source(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProblem> {
@@ -108,13 +113,12 @@ fn without_source(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProbl
         let silent_seconds = view.agents.silent_seconds(&set.first().agent).unwrap_or(u64::MAX);
         return Some(MirrorProblem::AwaitsLease { host, back: ExpectedBack::of(set, silent_seconds) });
     };
-    let volume = short_task(&set.first().task);
     let obstacle = set.failover().map(|_| obstacle);
-    let recovery = Recovery::of(view.state, set, true)?;
-    if recovery.is_backup || set.check_leases().is_err() {
+    let recovery = best_recovery(view, set, true)?;
+    if recovery.origin != RecoverySource::Mirror || set.check_leases().is_err() {
         return Some(MirrorProblem::Stranded { recovery, obstacle });
     }
-    Some(MirrorProblem::Offered { host, taken_at: snapshot.taken_at, volume, obstacle })
+    Some(MirrorProblem::Offered { recovery, obstacle })
 }
 
 fn with_source(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProblem> {
@@ -130,7 +134,7 @@ fn with_source(view: ClusterView<'_>, set: &Volume<'_>) -> Option<MirrorProblem>
     };
     let reason = if let Some(failure) = mirror.failure.clone() {
         let is_missing = set.claims.iter().any(|claim| is_missing(view, claim));
-        let recovery = Recovery::of(view.state, set, false).filter(|_| is_missing);
+        let recovery = best_recovery(view, set, false).filter(|_| is_missing);
         recovery.map_or(MirrorProblem::Failed { failure, taken_at }, MirrorProblem::Missing)
     } else if mirror.target.is_none() && !view.state.agents.values().any(|agent| set.can_be_on(agent)) {
         MirrorProblem::NoAgent

@@ -23,6 +23,7 @@ mod rollbacks;
 mod scheduled;
 mod silent_tasks;
 mod store;
+mod stranded_volumes;
 mod visitors;
 mod volumes;
 
@@ -124,6 +125,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(store::blocked_transfers(view))
         .chain(volumes::problems(view))
         .chain(mirrors::problems(view))
+        .chain(stranded_volumes::problems(view))
         .chain(access::problems(view))
         .chain(channels::problems(view))
         .collect();

@@ -134,6 +134,8 @@ pub enum ProblemCause {
     CopySetAside,
     /// A mirror is missing or old, or is needed.
     Mirror,
+    /// The machine of a volume without a mirror is away, and a backup or a copy has its data.
+    DataAway,
     /// A volume has recently gone on with its mirror.
     Failover,
     /// A scheduled backup has failed, or is overdue.
@@ -222,6 +224,7 @@ impl ProblemCause {
             Self::RolledBack => "a release was rolled back",
             Self::Failover => "volume has failed over",
             Self::Mirror => "mirror of a volume is behind or is needed",
+            Self::DataAway => "the machine of a volume is away",
             Self::CopySetAside => "copy of a volume waits for a decision",
         }
     }

@@ -2,9 +2,9 @@
 
 use base::time::Timestamp;
 use spec::wire::volume_copies::{SnapshotLimit, SnapshotStrain};
-use state::{Agent, Presence, ReplicaRole, State, Volume, VolumeRefusal, short_task};
+use state::{Volume, VolumeRefusal};
 
-use super::after;
+use super::{Recovery, after};
 
 /// The reason of a mirror's problem. `failure` is in the words of an agent.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -20,10 +20,10 @@ pub enum MirrorProblem {
     #[error("its machine is not responding. It fails over to {host} by itself, and is {back}")]
     AwaitsLease { host: String, back: ExpectedBack },
     #[error(
-        "its machine is not responding. `clusterctl volumes failover {volume}` switches to the mirror on {host}, without the writes \
-         since {taken_at}{}", after(". It does not fail over automatically: ", .obstacle)
+        "its machine is not responding. `clusterctl volumes failover {}` switches to the mirror on {}, without the writes \
+         since {}{}", .recovery.short_id(), .recovery.host, .recovery.at, after(". It does not fail over automatically: ", .obstacle)
     )]
-    Offered { host: String, taken_at: Timestamp, volume: String, obstacle: Option<VolumeRefusal> },
+    Offered { recovery: Recovery, obstacle: Option<VolumeRefusal> },
     #[error("its machine is not responding. If it is gone, switch it off. Then {recovery}{}", after(". It does not fail over automatically: ", .obstacle))]
     Stranded { recovery: Recovery, obstacle: Option<VolumeRefusal> },
     #[error("the disk of its machine is dead. If you cannot repair it, switch the machine off. Then {recovery}{}", after(". It does not fail over automatically: ", .obstacle))]
@@ -48,6 +48,20 @@ pub enum MirrorProblem {
     NoImage { host: String, failure: String },
     #[error("{}", strain_text(*.0))]
     Strained(SnapshotStrain),
+}
+
+impl MirrorProblem {
+    /// Returns the way on that it names.
+    pub fn recovery(&self) -> Option<&Recovery> {
+        match self {
+            Self::Offered { recovery, .. }
+            | Self::Stranded { recovery, .. }
+            | Self::DeadDisk { recovery, .. }
+            | Self::AwaitsStop { recovery, .. }
+            | Self::Missing(recovery) => Some(recovery),
+            _ => None,
+        }
+    }
 }
 
 /// When the tasks of a volume that fails over automatically are expected to start at its mirror.
@@ -96,65 +110,4 @@ fn strain_text(strain: SnapshotStrain) -> String {
          directory on XFS or btrfs",
         if strain.is_backup { "backup" } else { "mirror" }
     )
-}
-
-/// The commands with which volumes go on without their data: from the newest of their mirror and their backups.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[error("`{}` {effect} on {host}, without the writes since {at}", .commands.join(" && "))]
-pub struct Recovery {
-    commands: Vec<String>,
-    effect: &'static str,
-    host: String,
-    at: Timestamp,
-    pub(crate) is_backup: bool,
-    /// The short id of the volume, if a failover is all that it takes.
-    pub mirrored: Option<String>,
-}
-
-impl Recovery {
-    /// Returns `None` if no copy has all volumes. `is_away`: the machine of the volumes does not respond, and a person switches it off.
-    pub(crate) fn of(state: &State, set: &Volume<'_>, is_away: bool) -> Option<Self> {
-        let (mirror, source) = (Self::of_mirror(state, set, is_away), state.agents.get(&set.first().agent)?);
-        let best = set.best_replica(None).filter(|best| best.role == ReplicaRole::Backup);
-        let Some(at) = best.and_then(|backup| backup.at) else { return mirror };
-        let saved = Vec::from_iter(set.backed_up());
-        let is_reachable =
-            |agent| state.agents.get(agent).is_some_and(|agent| agent.presence == Presence::NotLost);
-        let (to, effect) = match set.snapshot() {
-            Ok(snapshot) if is_reachable(&snapshot.copy.agent) => {
-                (snapshot.copy.agent.clone(), "restores the last backup, which is newer than the mirror,")
-            }
-            _ => (
-                state.target_for_claim(set.first(), Agent::can_back_up)?.id.clone(),
-                "restores the last backup",
-            ),
-        };
-        let mut commands = match saved.len() < set.claims.len() {
-            // Only the mirror has the volumes without a backup.
-            true => mirror?.commands,
-            false => Vec::from_iter(
-                (is_away && source.presence != Presence::Lost)
-                    .then(|| format!("clusterctl agents off {}", source.id)),
-            ),
-        };
-        let names = saved
-            .iter()
-            .map(|claim| claim.shared_id().map_or_else(|| short_task(&claim.task), str::to_owned));
-        commands.push(format!("clusterctl backups restore {} --to {to}", Vec::from_iter(names).join(" ")));
-        Some(Self { commands, effect, host: state.host_of(&to), at, is_backup: true, mirrored: None })
-    }
-
-    /// Like [`Self::of`], whatever backups there are.
-    pub(crate) fn of_mirror(state: &State, set: &Volume<'_>, is_away: bool) -> Option<Self> {
-        let snapshot = set.snapshot().ok()?;
-        let flag = if is_away { "--machine-is-off" } else { "--force" };
-        Some(Self {
-            commands: vec![format!("clusterctl volumes failover {} {flag}", short_task(&set.first().task))],
-            effect: "switches to the mirror",
-            host: state.host_of(&snapshot.copy.agent),
-            at: snapshot.taken_at,
-            is_backup: false,
-            mirrored: Some(short_task(&set.first().task)),
-        })
-    }
 }

@@ -9,6 +9,7 @@ mod command;
 mod mirror;
 mod problem;
 mod protection;
+mod recovery;
 mod wait;
 
 use std::fmt::Display;
@@ -17,9 +18,10 @@ pub use advice::{Advice, CancelAdvice};
 pub use agent_copy::CopyOfAgent;
 pub(crate) use command::replace_command;
 pub use command::{NamedAgent, SuggestedCommand};
-pub use mirror::{ExpectedBack, MirrorProblem, Recovery};
+pub use mirror::{ExpectedBack, MirrorProblem};
 pub use problem::{AbsentAgents, ClockGap, ProblemReason, SkipReason};
 pub use protection::with_override;
+pub use recovery::{Recovery, RecoverySource, RecoveryStep, VolumeEvidence};
 pub use wait::{
     AgentMisfit, AgentProblem, FailureReason, OutdatedReason, PortHint, RunWait, StayReason, WaitReason,
 };

@@ -116,6 +116,7 @@ mod tests {
         ("/ui/apps", View, Deploy, VISIBLE, VISIBLE),
         ("/ui/measured/apps", View, Deploy, VISIBLE, VISIBLE),
         ("/ui/usage", View, Deploy, VISIBLE, VISIBLE),
+        ("/ui/backup-list", View, Deploy, VISIBLE, VISIBLE),
         ("/ui/changes", View, Deploy, VISIBLE, VISIBLE),
         ("/ui/log-stream", View, Deploy, VISIBLE, VISIBLE),
         ("/ui/definition", View, Deploy, VISIBLE, VISIBLE),

@@ -18,7 +18,7 @@ use spec::backups::{BackupSnapshot, BackupSubject, BackupTarget, DUMP_FILE};
 use spec::job::cron::Cron;
 use spec::limits::MIRROR_PAUSE_MILLIS_MAX;
 use spec::task::volumes::VolumeKey;
-use state::{BackupCommand, BackupSettings, Backups, Command, State, VolumeClaim, short_task};
+use state::{BackupCommand, BackupSettings, Backups, Command, FeatureLevel, State, VolumeClaim, short_task};
 use views::json::backups::{backup_info, backup_status, subject_info};
 
 pub(crate) use self::restore::restore;
@@ -40,6 +40,7 @@ pub(crate) fn show(api: &ApiContext) -> ApiResult {
     Ok(response::ok(&BackupStatus { read_bytes, ..backup_status(&api.cluster.state()) }))
 }
 
+/// Returns the settings, also those of backups that were turned off.
 fn settings(api: &ApiContext) -> ApiResult<BackupSettings> {
     let settings = api.cluster.state().backups.as_ref().map(|backups| backups.settings.clone());
     settings.ok_or_else(|| {
@@ -74,6 +75,7 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest) -> ApiResult 
         },
         known => known?,
     };
+    settings.is_off = false;
     change_rules(&mut settings, &change).map_err(invalid)?;
     let BackupChange { target, password, access_key_id, secret_access_key, region, ca_certificates, .. } =
         change;
@@ -135,7 +137,14 @@ fn change_rules(settings: &mut BackupSettings, change: &BackupChange) -> Result<
 /// `POST /v1/backups/disable`.
 pub(crate) async fn disable(api: &ApiContext) -> ApiResult {
     check_no_rehearsal(api)?;
-    changes::execute(api, Command::Backup(BackupCommand::Disable)).await?;
+    let command = match settings(api) {
+        // The cluster keeps the way to the repository, so that its backups can be restored.
+        Ok(settings) if api.cluster.state().feature_level() >= FeatureLevel::LEVEL_20 => {
+            BackupCommand::Enable(Box::new(BackupSettings { is_off: true, ..settings }))
+        }
+        _ => BackupCommand::Disable,
+    };
+    changes::execute(api, Command::Backup(command)).await?;
     show(api)
 }
 
@@ -162,7 +171,9 @@ pub(crate) async fn check(api: &ApiContext, request: &ApiRequest) -> ApiResult {
 }
 
 async fn queue(api: &ApiContext, command: BackupCommand, subjects: &[BackupSubject]) -> ApiResult {
-    settings(api)?;
+    if settings(api)?.is_off {
+        return Err(ApiError::conflict("Backups are off: `clusterctl backups enable` turns them on again"));
+    }
     check_no_rehearsal(api)?;
     if api.cluster.state().backups.as_ref().is_some_and(|backups| backups.recovery.uploads.is_some()) {
         return Err(ApiError::conflict(
@@ -222,6 +233,28 @@ fn has_id(snapshot: &BackupSnapshot, name: &str) -> bool {
     name.len() >= 8 && snapshot.id.starts_with(name)
 }
 
+/// Returns what the web UI lists for a name: its backups, and the volumes that a restore by that name replaces.
+pub(crate) async fn catalog(api: &ApiContext, name: &str) -> ApiResult<ui::BackupCatalog> {
+    let (repository, all) = visible_snapshots(api).await?;
+    let (state, origin) = (api.cluster.state(), repository.origin());
+    let volumes = match restore::several_volumes(&state, name)? {
+        Some(together) => together,
+        None => named_volumes(&state, name).into_iter().cloned().collect(),
+    };
+
+    let is_named = named(&state, name);
+    // An app that was removed with its data has left backups that only its name leads to.
+    let is_of_predecessor = |snapshot: &BackupSnapshot| {
+        let is_gone =
+            matches!(&snapshot.subject, BackupSubject::Volume(key) if !state.volumes.contains_key(key));
+        is_gone && volumes.iter().any(|claim| claim.key().owner_id() == snapshot.subject.name())
+    };
+    let is_listed =
+        |it: &&BackupSnapshot| name == "/" || is_named(it) || is_below(it, name) || is_of_predecessor(it);
+    let listed = all.iter().filter(is_listed).map(|snapshot| snapshot.id.clone()).collect();
+    Ok(ui::BackupCatalog { name: name.to_owned(), volumes, all, listed, origin })
+}
+
 /// `GET /v1/backups/snapshots`.
 pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let (repository, mut snapshots) = visible_snapshots(api).await?;
@@ -238,8 +271,9 @@ pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
 }
 
 fn latest_time(request: &ApiRequest) -> ApiResult<Option<Timestamp>> {
-    let at = request.query.get("at").filter(|at| !at.is_empty()).map(str::parse::<Timestamp>).transpose();
-    at.map_err(|_| ApiError::unprocessable("at must be a time such as 2026-01-31T03:00:00Z"))
+    let Some(text) = request.query.get("at").filter(|at| !at.is_empty()) else { return Ok(None) };
+    let at = base::past_time::parse(text, system::clock::now());
+    at.map(Some).map_err(|error| ApiError::unprocessable(format!("at must be a time: {error}")))
 }
 
 /// Returns the last snapshot of a kind by `name` and `at`. That of another cluster must be named by its id.

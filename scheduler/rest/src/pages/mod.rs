@@ -52,6 +52,43 @@ pub(super) async fn page(
     {
         return page;
     }
+    let inputs = PageInputs { route, leader_data, freshness, viewer: ui::Viewer { principal, refusal } };
+    let (html, is_found) = with_context(api, request, inputs, |context| ui::render(context, route));
+    let status = if is_found { StatusCode::OK } else { StatusCode::NOT_FOUND };
+    html_response(status, html)
+}
+
+/// `GET /ui/backup-list?name=NAME`: the part of the page of backups that needs the repository, which only the leader can ask for.
+pub(super) async fn backup_list(
+    api: &ApiContext,
+    request: &ApiRequest,
+    refusal: fn(&Principal, &str, &str) -> Option<String>,
+) -> ApiResult {
+    let principal =
+        request.principal.as_ref().map_err(|error| ApiError::unauthenticated(error.to_string()))?;
+    let catalog = crate::handlers::backups::catalog(api, request.query.get("name").unwrap_or("/")).await?;
+    let route = &PageRoute::Backups;
+    let (leader_data, freshness) = LeaderData::fetch(api, request, route).await;
+    let inputs = PageInputs { route, leader_data, freshness, viewer: ui::Viewer { principal, refusal } };
+    let html = with_context(api, request, inputs, |context| ui::backup_list(context, &catalog));
+    Ok(html_response(StatusCode::OK, html))
+}
+
+/// What a page is made from, besides the state.
+struct PageInputs<'a> {
+    route: &'a PageRoute,
+    leader_data: LeaderData,
+    freshness: StateFreshness,
+    viewer: ui::Viewer<'a>,
+}
+
+fn with_context<T>(
+    api: &ApiContext,
+    request: &ApiRequest,
+    inputs: PageInputs<'_>,
+    render: impl FnOnce(&PageContext<'_>) -> T,
+) -> T {
+    let PageInputs { route, leader_data, freshness, viewer } = inputs;
     let latest = match route {
         PageRoute::Events | PageRoute::Task(_) => api.events.latest(ENTRIES_READ),
         // These name tasks that have ended. To reduce all other entries to a group would take long.
@@ -86,13 +123,11 @@ pub(super) async fn page(
         },
         features: api.state_context(&state).features,
         freshness,
-        principal: ui::Viewer { principal, refusal },
+        principal: viewer,
         query: &request.query,
         now: now(),
     };
-    let (html, is_found) = ui::render(&context, route);
-    let status = if is_found { StatusCode::OK } else { StatusCode::NOT_FOUND };
-    html_response(status, html)
+    render(&context)
 }
 
 fn html_response(status: StatusCode, html: String) -> Response {

@@ -85,9 +85,9 @@ function listed(names) {
 const signInAgain = { label: 'Sign in again', run: () => location.reload() };
 
 /** Sends a change. `done` gets the answer if it was accepted, and `refused` is called if it was not. Offers what to do if a
- *  deployment is in the way, or with `if-match` in `headers` another change since the page was opened. */
+ *  deployment is in the way. `conflict` is called instead if a condition in `headers` has failed. */
 async function change(name, request) {
-  const { method, url, body, headers, done, refused = () => {} } = request;
+  const { method, url, body, headers, done, conflict, refused = () => {} } = request;
   const again = { label: `${name} now`, run: () => change(name, request) };
   sayIfSlow(name);
   // If a master does not answer to a change, it may have made it all the same. So it is asked before whether it is there.
@@ -111,11 +111,8 @@ async function change(name, request) {
   }
   if (answer.status === 409 && answer.json.deployments) {
     offerToCancel(name, request, answer.json.deployments);
-  } else if (answer.status === 412) {
-    const run = () => change(name, { ...request, headers: {} });
-    const { status } = await call('GET', url);
-    const text = `This was ${status === 404 ? 'removed' : 'changed'} since you opened the page.`;
-    say(`${text} The plan shows what you would revert.`, 'warning', { label: 'Continue anyway', run });
+  } else if (answer.status === 412 && conflict) {
+    return conflict();
   } else {
     // Without a leader, for example, nothing was changed.
     const way = (answer.status === 401 && signInAgain) || (answer.mayRepeat && again);
@@ -473,8 +470,22 @@ async function loadPart(part) {
   document.dispatchEvent(new Event('part-loaded'));
 }
 
+/** Fills a part that takes long to make, and has forms. If that fails, the part says why. */
+async function loadPartOnce(part) {
+  try {
+    const response = await fetch(part.dataset.loadOnce);
+    const text = await response.text();
+    if (!response.ok) throw new Error(explain(JSON.parse(text)));
+    part.replaceChildren(...new DOMParser().parseFromString(text, 'text/html').body.childNodes);
+  } catch (error) {
+    const place = document.createElement('p');
+    show(place, `This could not be loaded: ${error.message}`, 'error', [{ label: 'Try again', run: () => loadPartOnce(part) }]);
+    part.replaceChildren(place);
+  }
+}
+
 /** The functions that fill parts of the page, by the selectors of these parts. Scripts that are loaded later add others. */
-const partLoaders = { '[data-load]': loadPart };
+const partLoaders = { '[data-load]': loadPart, '[data-load-once]': loadPartOnce };
 
 /** Begins with the parts that are new. Those in closed details wait until they are opened. */
 function loadParts() {
@@ -507,7 +518,8 @@ const isCleared = ({ value, defaultValue }) => value === '' && Boolean(defaultVa
 function showCommand(form) {
   const value = (_, name) => form.elements.namedItem(name).value || name.toUpperCase();
   const given = [...form.querySelectorAll('[data-option^="-"]')].filter((field) => field.value || isCleared(field));
-  const options = given.map((field) => ` ${field.dataset.option} ${field.value || 'none'}`).join('');
+  const quoted = (text) => (text.includes(' ') ? `'${text}'` : text);
+  const options = given.map((field) => ` ${field.dataset.option} ${quoted(field.value) || 'none'}`).join('');
   const [code, text] = [form.querySelector('.command code'), form.dataset.command.replace(/\{(\w+)\}/g, value) + options];
   // A line that a person has selected to copy it stays selected.
   if (code.textContent !== text) code.textContent = text;
@@ -551,6 +563,26 @@ function showToken({ name, signingKey, token = signingKey }) {
   notice.firstChild.after(code);
 }
 
+/** Waits until a volume has no transfer. */
+async function transferEnds(url) {
+  for (;;) {
+    const { ok, status, json } = await call('GET', url);
+    if (ok ? !json.transfer : status >= 400 && status < 500) return;
+    await pause(1000);
+  }
+}
+
+/** Sends the requests that prepare a change, each when the one before has succeeded, and then the change. */
+function changeInSteps(name, [step, ...later], request) {
+  if (!step) return change(name, request);
+  const done = async () => {
+    say(`${name}: in progress. Stay on this page.`);
+    if (step.transferUrl) await transferEnds(step.transferUrl);
+    changeInSteps(name, later, request);
+  };
+  return change(name, { method: 'POST', url: step.url, body: '{}', done });
+}
+
 async function sendAction(form) {
   const typed = form.querySelector('[data-expected]');
   if (typed && typed.value !== typed.dataset.expected) {
@@ -574,7 +606,9 @@ async function sendAction(form) {
     refresh();
   };
   const name = details.querySelector('summary').textContent;
-  const send = () => change(name, { method, url, body: text, done });
+  const headers = 'override' in form.dataset ? { 'x-gantry-override-protection': 'true' } : {};
+  const before = JSON.parse(form.dataset.before ?? '[]');
+  const send = () => changeInSteps(name, before, { method, url, body: text, headers, done });
   const ask = (question) => say(`${name}: ${question}`, 'warning', { label: 'Continue anyway', run: send });
   sayIfSlow(name);
   const { instances } = form.elements;

@@ -207,6 +207,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
     }
     let info = &agent.info;
     let runtimes = [("Docker", &info.runtimes.docker), ("Processes", &info.runtimes.process)];
+    let volumes = context.state.volumes_with_data().filter(|claim| claim.agent == agent.id);
     let content = html! {
         (heading(context, agent))
         section data-key="machine" {
@@ -224,6 +225,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
                 @for (name, value) in &info.attributes { div { dt { (name) } dd { (value) } } }
             }
         }
+        (super::recoveries::section(context, volumes.map(AsRef::as_ref)))
         (tasks(context, agent))
     };
     Page::new(info.hostname.as_str(), format!("agent:{id}"), content)
@@ -325,9 +327,11 @@ pub(super) fn agent_actions(context: &PageContext<'_>, agent: &Agent) -> Vec<Act
         offered.push(if owners.is_empty() {
             Action::new("Forget", effect, "DELETE", url.clone(), command)
         } else {
+            let claims = context.state.volumes.values().filter(|claim| claim.agent == agent.id);
+            let given_up = super::data_names::volume_names(context.state, claims.map(AsRef::as_ref));
             let effect = format!(
-                "{effect} Apps and jobs with data in persistent volumes there restart with empty volumes. It is refused if \
-                 one of them has another copy or a backup."
+                "{effect} This data is given up, and its tasks restart with empty volumes: {given_up}. It is refused if one of \
+                 them has another copy or a backup."
             );
             let (url, command) = (format!("{url}?wipe=true"), format!("{command} --wipe"));
             Action::new("Forget", effect, "DELETE", url, command).confirmed_by(host)

@@ -87,7 +87,7 @@ fn channel_row(context: &PageContext<'_>, channel: &ChannelInfo) -> TableRow {
         url,
         "clusterctl alerts remove",
         name,
-        false,
+        None,
     );
     let mut cells = Vec::from([name.as_str(), kind, server, subject, sends].map(|text| html! { (text) }));
     cells.push(match &channel.failure {

@@ -29,6 +29,7 @@ use views::request::query_params::QueryParams;
 use super::agents::sentence_with_links;
 use super::app_heading::{AppButtons, AppTab, heading};
 use super::containers;
+use super::data_names::removed_data;
 use super::load::{autoscaling, right_sizing};
 use super::log_view::{last_ended, last_lines};
 use super::overview::{awaited, progress};
@@ -90,8 +91,10 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
 
 fn overview(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
     let (id, has_present_failure) = (&entry.app.id, present_failure(entry).is_some());
+    let claims = context.state.volume_claims(id).chain(context.state.shared_claims(&entry.app));
     html! {
         (warnings(context, entry))
+        (super::recoveries::section(context, claims.map(AsRef::as_ref)))
         (waits(context, entry, app_actions(context, entry).into_all()))
         @if has_present_failure { (failures(context, entry)) }
         (super::releases::failure(context, id.as_str()))
@@ -208,13 +211,19 @@ pub(super) fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> AppBut
     let mut usual = usual.into_iter();
     let mut offered = AppButtons { main: usual.next(), others: usual.collect(), ..AppButtons::default() };
     let dependents = dependents(context.state, id.as_str());
+    let claims = context.state.volume_claims(id).map(AsRef::as_ref);
+    let volumes = if has_data(context.state, &entry.app) {
+        Some(removed_data(context.state, id.as_str(), claims))
+    } else {
+        None
+    };
     offered.others.push(Action::removal(
         "Remove",
         &format!("Stops all tasks and deletes the app with its versions.{dependents}"),
         format!("{url}?force=false"),
         "clusterctl remove",
         id.as_str(),
-        has_data(context.state, &entry.app),
+        volumes,
     ));
     if context.state.deployment_of(id).is_some_and(|deployment| deployment.has_canaries(id)) {
         let effect = "Rolls the canary version out to all tasks.";

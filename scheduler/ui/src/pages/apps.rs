@@ -325,13 +325,17 @@ fn named_tasks(context: &PageContext<'_>, text: &str) -> Vec<TaskId> {
 }
 
 fn removal(state: &State, group: &str) -> Action {
+    let with_data = Vec::from_iter(state.apps_below(group).filter(|entry| has_data(state, &entry.app)));
+    let claims = with_data.iter().flat_map(|entry| state.volume_claims(&entry.app.id)).map(AsRef::as_ref);
+    let volumes =
+        if with_data.is_empty() { None } else { Some(super::data_names::removed_data(state, group, claims)) };
     Action::removal(
         "Remove group",
         &format!("Stops all tasks of its apps, and deletes everything in it.{}", dependents(state, group)),
         format!("/v2/groups{group}"),
         "clusterctl remove --group",
         group,
-        state.apps_below(group).any(|entry| has_data(state, &entry.app)),
+        volumes,
     )
 }
 

@@ -2,33 +2,55 @@
 
 use api::{BackupSettingsInfo, BackupSubjectInfo, VolumeInfo};
 use maud::{Markup, html};
+use spec::backups::BackupSubject;
+use state::VolumeClaim;
 use views::json::backups::backup_status;
 use views::json::volumes::volume_list;
 
-use super::volumes::mirror_of;
+use super::data_names::instance_of;
+use super::volumes::{claim_of, mirror_of};
 use crate::context::PageContext;
-use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget, actions, buttons};
+use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget, buttons};
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{
     TableRow, age, badge, empty, list_page, memory_of_bytes, sentence, table, until,
 };
 use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
-use crate::route::segment;
+use crate::route::{backups_url, segment};
 
 /// Returns the page.
 pub(super) fn page(context: &PageContext<'_>) -> Page {
+    if let Some(name) = context.query.get("name").filter(|name| !name.is_empty()) {
+        return super::backup_list::page(context, name);
+    }
     let status = backup_status(context.state);
     let volumes = volume_list(context.state, &context.measured.volumes).volumes;
     let shown = list_page(&status.subjects, "/ui/backups", context.query);
     let columns = ["Backup of", "Last success", "Size", "State", "Mirror", "Actions"].map(Text);
-    let tools = status.settings.as_ref().map_or_else(|| vec![targeting("Enable").main()], tools_for);
+    let repository = context.state.backups.as_ref().map(|backups| &backups.settings.location);
+    let offered = match (&status.settings, repository) {
+        (Some(settings), _) => tools_for(settings),
+        (None, Some(target)) => {
+            let effect = format!("Backs up all data to {target} again, now and on a schedule.");
+            vec![action("Enable", &effect, "enable", None).main(), targeting("Target")]
+        }
+        (None, None) => vec![targeting("Enable").main()],
+    };
+    let tools = html! {
+        @if repository.is_some() { a.button href="/ui/backups?name=/" { "All backups" } }
+        (buttons(context.principal, &offered))
+    };
     let content = html! {
-        (Masthead::named("Backups").with_tools(buttons(context.principal, &tools)))
+        (Masthead::named("Backups").with_tools(tools))
+        (super::recoveries::section(context, context.state.volumes_with_data().map(AsRef::as_ref)))
         section data-key="backups" {
-            @match &status.settings {
-                Some(settings) => { (settings_of(context, settings)) }
-                None => {
+            @match (&status.settings, repository) {
+                (Some(settings), _) => { (settings_of(context, settings)) }
+                (None, Some(target)) => {
+                    (empty("Backups are off", html! { "Those in " code { (target) } " are kept, and you can restore them." }))
+                }
+                (None, None) => {
                     (empty("Backups are off", html! {
                         code { "clusterctl backups enable TARGET" } " saves all data to a bucket or a directory. "
                         a href="/docs/backup" { "How it works" }
@@ -65,20 +87,61 @@ fn row(context: &PageContext<'_>, subject: &BackupSubjectInfo, volumes: &[Volume
         _ => "orange",
     };
     let volume = volumes.iter().find(|volume| Some(&volume.task_id) == subject.task_id.as_ref());
+    let claim = subject.task_id.as_ref().and_then(|task| claim_of(context, task));
+    let instance = claim.and_then(|claim| instance_of(context.state, claim));
+    let is_on = context.state.active_backups().is_some();
+    let word = match &*subject.state {
+        _ if !is_on => "off",
+        "ok" => "OK",
+        word => word,
+    };
+    let offered = if is_on { actions_for(subject) } else { Vec::new() };
     let cells = vec![
         match &*subject.kind {
             "cluster" => html! { "Cluster state" },
             "check" => html! { "Repository check" },
             "prune" => html! { "Pruning" },
-            kind => html! { (subject.name) p.note { (kind) } },
+            kind => html! { (subject.name) p.note { (instance.as_deref().unwrap_or(kind)) } },
         },
-        html! { @if let Some(at) = subject.succeeded_at { (age(at, context.now)) } },
+        match claim {
+            Some(claim) if context.state.backups.is_some() => last_backup(context, claim),
+            _ => html! { @if let Some(at) = subject.succeeded_at { (age(at, context.now)) " ago" } },
+        },
         html! { @if subject.bytes > 0 { (memory_of_bytes(subject.bytes)) } },
-        html! { (badge(color, if subject.state == "ok" { "OK" } else { &subject.state })) @if let Some(failure) = &subject.failure { p { (sentence(failure)) } } },
+        html! { (badge(color, word)) @if let Some(failure) = &subject.failure { p { (sentence(failure)) } } },
         html! { @if let Some(volume) = volume { (mirror_of(context, volume)) } },
-        html! { @if context.state.backups.is_some() { (actions(context.principal, &actions_for(subject))) } },
+        html! {
+            div.actions data-key="actions" {
+                (buttons(context.principal, &offered))
+                @if let (Some(claim), Some(_)) = (claim, &context.state.backups) { a.button href=(backups_url(claim)) { "Restore" } }
+            }
+        },
     ];
     TableRow { key: format!("{}:{}", subject.kind, subject.task_id.as_ref().unwrap_or(&subject.name)), cells }
+}
+
+/// Says when a volume was backed up last, or else an earlier one with its name, with a link to all of their backups.
+pub(super) fn last_backup(context: &PageContext<'_>, claim: &VolumeClaim) -> Markup {
+    let (state, key) = (context.state, claim.key());
+    let Some(backups) = &state.backups else {
+        return html! { "Off. " a href="/ui/backups" { "Set up backups" } };
+    };
+    let own = backups.record(&BackupSubject::Volume(key.clone())).succeeded_at;
+    let is_of_removed = |subject: &BackupSubject| matches!(subject, BackupSubject::Volume(other) if other.owner == key.owner && !state.volumes.contains_key(other));
+    let earlier = || {
+        let removed = backups.records.iter().filter(|(subject, _)| is_of_removed(subject));
+        let times = removed.filter_map(|(_, record)| record.succeeded_at);
+        times.chain(backups.of_removed.get(key.owner_id()).copied()).max()
+    };
+    html! {
+        a href=(backups_url(claim)) {
+            @if let Some(at) = own { (age(at, context.now)) " ago" }
+            @else if let Some(at) = earlier() { (age(at, context.now)) " ago, of an earlier volume" }
+            @else { "None yet" }
+        }
+        @if backups.settings.is_off { p.note { "Backups are off" } }
+        @else if state.is_excluded_from_backups(claim) { p.note { "Excluded" } }
+    }
 }
 
 pub(super) fn action(label: &'static str, effect: &str, verb: &str, name: Option<&String>) -> Action {
@@ -113,31 +176,24 @@ fn tools_for(settings: &BackupSettingsInfo) -> Vec<Action> {
         "schedule",
         "Cron expression, in UTC",
     );
-    let mut schedule =
-        action("Schedule", "The next pruning deletes the backups that are no longer kept.", "enable", None)
-            .with(cron.with_value(&settings.schedule))
-            .with(keep("keepLast", "Keep the last", settings.keep_last, "--keep-last"))
-            .with(keep("keepDaily", "Daily", settings.keep_daily, "--keep-daily"))
-            .with(keep("keepWeekly", "Weekly", settings.keep_weekly, "--keep-weekly"))
-            .with(keep("keepMonthly", "Monthly", settings.keep_monthly, "--keep-monthly"));
+    let effect = format!(
+        "The next pruning deletes all backups in {} that these numbers no longer keep.",
+        settings.target
+    );
+    let mut schedule = action("Schedule", &effect, "enable", None)
+        .with(cron.with_value(&settings.schedule))
+        .with(keep("keepLast", "Keep the last", settings.keep_last, "--keep-last"))
+        .with(keep("keepDaily", "Daily", settings.keep_daily, "--keep-daily"))
+        .with(keep("keepWeekly", "Weekly", settings.keep_weekly, "--keep-weekly"))
+        .with(keep("keepMonthly", "Monthly", settings.keep_monthly, "--keep-monthly"));
     schedule.command += " --schedule '{schedule}'";
-    let disable = action("Disable", "Stops all backups. Existing backups are kept.", "disable", None);
-    vec![restoration(None), schedule, targeting("Target"), disable]
-}
-
-/// Without `volume` it asks for a name, since a deleted volume has no row.
-fn restoration(volume: Option<&String>) -> Action {
-    let field = |name, label: &str, example| {
-        ActionField::new(FieldTarget::Query, FieldInput::Line(example), name, label)
-    };
-    let effect = "The tasks restart with the last backup up to this time. Their current data is set aside.";
-    let mut form = action("Restore", effect, "restore", volume);
-    if volume.is_none() {
-        form.command += " {name}";
-        form.fields.push(field("name", "App, volume or backup", "/shop/db"));
-    }
-    form.with(field("at", "As of", "2026-01-31T12:00:00Z").optional("--at"))
-        .with(field("into", "Into", "the same volume").optional("--into"))
+    let disable = action(
+        "Disable",
+        "Stops making backups. Existing ones are kept, and can be restored.",
+        "disable",
+        None,
+    );
+    vec![schedule, targeting("Target"), disable]
 }
 
 fn actions_for(subject: &BackupSubjectInfo) -> Vec<Action> {
@@ -146,10 +202,6 @@ fn actions_for(subject: &BackupSubjectInfo) -> Vec<Action> {
         ("prune", _) | (_, "excluded" | "restoring") => Vec::new(),
         ("check", _) => {
             vec![action("Check", "Verifies the repository and a sample of its data.", "check", None)]
-        }
-
-        ("volume", _) if subject.succeeded_at.is_some() => {
-            vec![run, restoration(subject.task_id.as_ref())]
         }
         _ => vec![run],
     }

@@ -139,6 +139,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
     let shown = list_page(&active, &job_url(id), context.query);
     let content = html! {
         (heading(context, &entry.job))
+        (super::recoveries::section(context, context.state.job_claims(id).map(AsRef::as_ref)))
         section data-key="schedules" aria-labelledby="schedules" {
             h2 #schedules { "Schedules" }
             @if entry.job.schedules.is_empty() { p { "No schedules. The job runs on demand." } }
@@ -221,13 +222,17 @@ fn job_actions(state: &State, job: &Job) -> (Action, Vec<Action>) {
         format!("{url}/runs"),
         format!("clusterctl jobs start {id}"),
     );
+    let has_data = job.has_persistent_volumes() || state.job_claims(id).next().is_some();
+    let claims = state.job_claims(id).map(AsRef::as_ref);
+    let volumes =
+        if has_data { Some(super::data_names::removed_data(state, id.as_str(), claims)) } else { None };
     let removal = Action::removal(
         "Remove",
-        "Stops its runs and deletes the job with their results.",
+        &format!("Stops its runs, and deletes the job {id} with their results and checkpoints."),
         format!("{url}?stopCurrentJobRuns=true"),
         "clusterctl jobs remove",
         id.as_str(),
-        job.has_persistent_volumes() || state.job_claims(id).next().is_some(),
+        volumes,
     );
     let last = state.job(id).and_then(|entry| entry.ended_runs().first()?.info.array.clone());
     let may_repeat = last.is_some_and(|array| !array.is_complete()) && state.runs_of(id).next().is_none();

@@ -57,10 +57,26 @@ fn row(context: &PageContext<'_>, machine: &MachineInfo) -> TableRow {
         "down" => "red",
         _ => "grey",
     };
+    let volumes = match agent {
+        Some(agent) if machine.state == "down" => {
+            let claims = context.state.volumes_with_data().filter(|claim| claim.agent == agent.id);
+            super::data_names::volume_names(context.state, claims.map(AsRef::as_ref))
+        }
+        _ => String::new(),
+    };
+    let data = if volumes.is_empty() {
+        volumes
+    } else {
+        format!(
+            " These volumes switch to their mirrors, without the writes since their last snapshots: {volumes}."
+        )
+    };
     let removal = Action::new(
         "Remove",
-        "Confirms that the machine is off and stays off. Its volumes switch to their mirrors, without the writes since their last \
-         snapshots. Its tasks start elsewhere, and its master leaves. Repeat this if the machine is still listed afterwards.",
+        format!(
+            "Confirms that the machine is off and stays off.{data} Its tasks start elsewhere, and its master leaves. Repeat this if \
+             the machine is still listed afterwards."
+        ),
         "DELETE",
         format!("/v1/machines/{}?machineIsOff=true", segment(id)),
         format!("clusterctl machines remove {id} --machine-is-off"),

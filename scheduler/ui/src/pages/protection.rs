@@ -73,13 +73,16 @@ fn row(context: &PageContext<'_>, claim: &VolumeClaim, problems: &[Problem]) -> 
     let is_same_disk = context.state.backups.as_ref().is_some_and(|backups| backups.settings.is_same_disk);
     let has_problem = problems.iter().any(|problem| {
         problem.name == backup.name
-            && matches!(problem.cause, ProblemCause::Mirror | ProblemCause::Backup | ProblemCause::Restore)
+            && matches!(
+                problem.cause,
+                ProblemCause::Mirror | ProblemCause::DataAway | ProblemCause::Backup | ProblemCause::Restore
+            )
     });
     let mirror = volume.mirror.as_ref().and_then(|mirror| mirror.taken_at.zip(mirror.host.as_ref()));
     let has_backup = backup.succeeded_at.is_some() && !is_same_disk;
     let protection = Protection::of(mirror.is_some(), has_backup, has_problem || volume.state == "lost");
     let cells = vec![
-        html! { (volume.owner) @if let Some(instance) = &volume.instance { " " (instance) } },
+        html! { (volume.owner) @if let Some(instance) = super::data_names::instance_of(context.state, claim) { p.note { (instance) } } },
         protection.badge(),
         html! { a href=(agent_url(&claim.agent)) { (volume.host) } },
         match mirror {
@@ -87,10 +90,7 @@ fn row(context: &PageContext<'_>, claim: &VolumeClaim, problems: &[Problem]) -> 
             None => html! { @if volume.mirror.is_some() { "Pending" } @else { "Off" } },
         },
         html! {
-            @if let Some(at) = backup.succeeded_at { (age(at, context.now)) " ago" }
-            @else if context.state.backups.is_none() { "Off. " a href="/ui/backups" { "Set up backups" } }
-            @else if backup.state == "excluded" { "Excluded" }
-            @else { "None yet" }
+            (super::backups::last_backup(context, claim))
             @if is_same_disk { p.quiet.note { "On the same disk as volumes" } }
         },
         // "Stop mirroring" must not be the only button beside a volume at risk.

@@ -2,17 +2,16 @@
 
 use base::ids::{AgentId, AppId, GroupId};
 use base::time::Timestamp;
+use diagnosis::measured::volume_copies::SetAsideCopy;
 use diagnosis::problems::{Problem, ProblemKind};
-use diagnosis::reasons::{MirrorProblem, ProblemReason};
+use diagnosis::reasons::{ProblemReason, RecoverySource};
 use maud::{Markup, html};
-use state::{VolumeClaim, short_task};
 
 use super::agents::{agent_actions, sentence_with_links};
-use super::{app, backups, releases};
+use super::{app, backups, recoveries, releases};
 use crate::context::PageContext;
 use crate::parts::action::{Action, buttons};
-use crate::parts::elements::{age, age_text};
-use crate::route::segment;
+use crate::parts::elements::age_text;
 
 /// Turns a reason, which follows a name in a terminal, into sentences. Commands stay as they are.
 fn in_sentences(subject: &str, reason: &str, now: Timestamp) -> String {
@@ -60,53 +59,14 @@ pub(super) fn explanation(context: &PageContext<'_>, problem: &Problem) -> Marku
     sentence_with_links(context.state, &text, &problem.reason.commands())
 }
 
-/// Returns the switch to a volume's mirror, with the time of its snapshot. `is_away`: its machine has failed, and not only its data.
-pub(super) fn failover(
-    context: &PageContext<'_>,
-    claim: &VolumeClaim,
-    is_away: bool,
-) -> Option<(Action, Timestamp)> {
-    let snapshot = claim.copies.mirror.latest.as_ref()?;
-    let [from, to] = [&claim.agent, &snapshot.copy.agent].map(|agent| context.state.host_of(agent));
-    let (first, query, flag) = match is_away {
-        true => {
-            (format!("First make sure that {from} is switched off. "), "machineIsOff", "--machine-is-off")
-        }
-        false => (String::new(), "force", "--force"),
-    };
-    let lost = age_text(context.now.millis_since(snapshot.taken_at) / 1000);
-    let effect = format!("{first}The tasks start on {to}, without the writes of the last {lost}.");
-    let url = format!("/v1/volumes/{}/failover?{query}=true", segment(&claim.task));
-    let command = format!("clusterctl volumes failover {} {flag}", short_task(&claim.task));
-    Some((
-        Action::new(&format!("Fail over to {to}"), effect, "POST", url, command).confirmed_by(&from),
-        snapshot.taken_at,
-    ))
-}
-
-fn of_mirror(context: &PageContext<'_>, reason: &MirrorProblem) -> Option<Markup> {
-    use MirrorProblem::{AwaitsStop, DeadDisk, Missing, Offered, Stranded};
-    let volume = match reason {
-        Offered { volume, .. } => volume,
-        Stranded { recovery, .. }
-        | DeadDisk { recovery, .. }
-        | AwaitsStop { recovery, .. }
-        | Missing(recovery) => match &recovery.mirrored {
-            Some(volume) => volume,
-            None => {
-                return Some(
-                    html! { a.button.primary href="/ui/backups" { "Restore a backup" } span { "It is newer than any mirror." } },
-                );
-            }
-        },
-        _ => return None,
-    };
-    let mut claims = context.state.volumes.values().filter(|claim| short_task(&claim.task) == *volume);
-    let claim = claims.next().filter(|_| claims.next().is_none())?;
-    let (action, taken_at) = failover(context, claim, !matches!(reason, Missing(_)))?;
-    Some(
-        html! { (action.main().render(context.principal)) span { "You lose the last " (age(taken_at, context.now)) " of writes." } },
-    )
+/// Returns all ways on for the volume of an offered copy, if that copy is the first of them.
+fn of_offered_copy(context: &PageContext<'_>, copy: &SetAsideCopy) -> Option<Markup> {
+    let claim = context.state.volumes.get(copy.volume.as_ref()?)?;
+    let ways = recoveries::ways_of(context, claim);
+    if ways.first()?.origin != RecoverySource::Copy {
+        return None;
+    }
+    Some(recoveries::buttons(context, claim, &ways))
 }
 
 pub(super) fn remedy(context: &PageContext<'_>, problem: &Problem) -> Option<Markup> {
@@ -114,7 +74,7 @@ pub(super) fn remedy(context: &PageContext<'_>, problem: &Problem) -> Option<Mar
         Some(html! { (buttons(context.principal, &actions)) span { (actions.first()?.effect) } })
     };
     let content = match &problem.reason {
-        ProblemReason::Mirror(reason) => of_mirror(context, reason)?,
+        ProblemReason::Mirror(reason) => return recoveries::of_task(context, &reason.recovery()?.volume),
         ProblemReason::ErrorsSinceChange { target, .. } if *target == problem.name => {
             html! { a.button.primary href={ "/ui/app" (target) "?tab=versions" } { "Choose a version to roll back to" } }
         }
@@ -126,7 +86,13 @@ pub(super) fn remedy(context: &PageContext<'_>, problem: &Problem) -> Option<Mar
         ProblemReason::BackupFailed { name, .. } => {
             offer(vec![backups::action("Back up again", "Tasks are frozen briefly.", "run", Some(name))])?
         }
-        ProblemReason::CopyOffered { copy, .. } => offer(vec![super::volumes::use_copy(copy)])?,
+        ProblemReason::CopyOffered { copy, .. } => {
+            let copy = context.measured.set_aside.iter().find(|known| known.id() == *copy)?;
+            if let Some(ways) = of_offered_copy(context, copy) {
+                return Some(ways);
+            }
+            offer(vec![super::volumes::use_copy(context, copy)])?
+        }
         _ if problem.kind == ProblemKind::Deployment => {
             let deployment = context
                 .state

@@ -103,10 +103,10 @@ fn row(
     users: Option<&SecretUsers>,
 ) -> TableRow {
     let url = format!("/v1/secrets/{name}");
-    let effect = "Tasks get the new value when they next start.";
+    let effect = format!("Replaces the value of {name}. Tasks get the new one when they next start.");
     let change = Action::new("Change", effect, "PUT", url.clone(), format!("clusterctl secrets put {name}"));
     let effect = "Running tasks keep its value, but new tasks that need the secret cannot start.";
-    let removal = Action::removal("Remove", effect, url, "clusterctl secrets remove", name, false);
+    let removal = Action::removal("Remove", effect, url, "clusterctl secrets remove", name, None);
     let cells = vec![
         html! { (name) },
         users.map_or_else(|| html! { span.quiet { "nothing" } }, user_links),
@@ -122,7 +122,7 @@ fn login_row(context: &PageContext<'_>, name: &str, secret: &SecretRecord) -> Op
         "Running tasks stay, but agents can no longer pull private images from this registry for the group.";
     let url = format!("/v1/registry-logins/{registry}?group={group}");
     let verb = format!("clusterctl images logout --group {group}");
-    let removal = Action::removal("Remove", effect, url, &verb, &registry, false);
+    let removal = Action::removal("Remove", effect, url, &verb, &registry, None);
     let cells = vec![
         html! { (registry) },
         html! { (group) },

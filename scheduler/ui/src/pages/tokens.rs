@@ -79,7 +79,7 @@ fn row(context: &PageContext<'_>, name: &str, token: &AccessTokenRecord) -> Tabl
         false => "Requests with this token are rejected from now on.",
     };
     let url = format!("/v1/tokens/{}", segment(&name));
-    let revocation = Action::removal("Revoke", effect, url, "clusterctl tokens revoke", name, false);
+    let revocation = Action::removal("Revoke", effect, url, "clusterctl tokens revoke", name, None);
     let cells = vec![
         html! { (name) @if is_own { " " (badge("blue", "yours")) } },
         html! { (token.role.name()) @if let Some(user) = &token.unix_user { ", runs as " (user) } },

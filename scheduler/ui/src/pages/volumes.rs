@@ -1,11 +1,16 @@
 //! The page of persistent volumes: where they are, how full they are, their backups, restores and moves, and
 //! the copies that are set aside.
 
-use api::{VolumeCopyInfo, VolumeInfo};
+use api::VolumeInfo;
 use base::ids::{AgentId, TaskId};
+use diagnosis::measured::volume_copies::SetAsideCopy;
+use diagnosis::reasons::RecoveryStep;
 use maud::{Markup, html};
+use state::VolumeClaim;
 use views::json::volumes::{copy_info, volume_list};
 
+use super::data_names::{instance_of, volume_names};
+use super::recoveries::{self, action_of, evidence};
 use crate::context::PageContext;
 use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget, actions};
 use crate::parts::elements::TableColumn::Text;
@@ -33,10 +38,12 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         Text("Used"),
         Text("State"),
         Text("Mirror"),
+        Text("Backup"),
         Text("Actions"),
     ];
     let content = html! {
         (Masthead::named("Volumes"))
+        (recoveries::section(context, context.state.volumes_with_data().map(AsRef::as_ref)))
         section data-key="volumes" {
             @if list.volumes.is_empty() {
                 (empty("No volumes yet", html! {
@@ -56,7 +63,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
 fn set_aside(context: &PageContext<'_>) -> Markup {
     let copies = &context.measured.set_aside;
     let columns = ["Copy of", "Host", "Used", "Last write", "State", "Actions"].map(Text);
-    let rows = copies.iter().take(COPIES_SHOWN).map(|copy| copy_row(context, copy_info(context.state, copy)));
+    let rows = copies.iter().take(COPIES_SHOWN).map(|copy| copy_row(context, copy));
     html! {
         section data-key="copies" {
             h2 { "Set-aside copies" }
@@ -66,29 +73,35 @@ fn set_aside(context: &PageContext<'_>) -> Markup {
     }
 }
 
-pub(super) fn use_copy(id: &str) -> Action {
-    let effect = "The task restarts on the copy's machine, with the copy. Its current data is set aside.";
-    Action::new(
-        "Use",
-        effect,
-        "POST",
-        format!("/v1/volume-copies/{id}/use"),
-        format!("clusterctl volumes use {id}"),
-    )
+pub(super) fn use_copy(context: &PageContext<'_>, copy: &SetAsideCopy) -> Action {
+    let (state, id) = (context.state, copy.id());
+    let claim = copy.volume.as_ref().and_then(|key| state.volumes.get(key));
+    let replaced = match claim {
+        Some(claim) => volume_names(state, &state.volume(claim).claims),
+        None => copy.owner_name().to_owned(),
+    };
+    let host = state.host_of(&copy.agent);
+    let effect = format!(
+        "The tasks restart on {host}, with the copy. This data is replaced, and set aside: {replaced}."
+    );
+    let path = claim.map_or_else(|| copy.owner_name().to_owned(), |claim| claim.path());
+    action_of("Use", effect, &[RecoveryStep::UseCopy(id)]).overriding_protection(state, &path)
 }
 
-fn copy_row(context: &PageContext<'_>, copy: VolumeCopyInfo) -> TableRow {
+fn copy_row(context: &PageContext<'_>, set_aside: &SetAsideCopy) -> TableRow {
+    let copy = copy_info(context.state, set_aside);
     let id = &copy.id;
     let url = format!("/v1/volume-copies/{id}");
-    let using = (copy.state != "incomplete" && copy.written_by.is_none()).then(|| use_copy(id));
-    let removal = Action::removal(
-        "Remove",
-        "Deletes the copy with all its data.",
-        url,
-        "clusterctl volumes remove",
-        id,
-        false,
+    let using =
+        (copy.state != "incomplete" && copy.written_by.is_none()).then(|| use_copy(context, set_aside));
+    let effect = format!(
+        "Deletes the copy of {} on {}, with {} of data that was last written at {}.",
+        copy.owner,
+        copy.host,
+        memory_of_bytes(copy.used_bytes),
+        copy.written_at
     );
+    let removal = Action::removal("Remove", &effect, url, "clusterctl volumes remove", id, None);
     let cells = vec![
         html! { (copy.owner) p.note { (id) } },
         html! { a href={ "/ui/agent/" (segment(&copy.agent_id)) } { (copy.host) } },
@@ -106,8 +119,16 @@ fn copy_row(context: &PageContext<'_>, copy: VolumeCopyInfo) -> TableRow {
     TableRow { key: copy.id, cells }
 }
 
+/// Returns the claim of the volume with this `taskId`.
+pub(super) fn claim_of<'a>(context: &PageContext<'a>, task_id: &str) -> Option<&'a VolumeClaim> {
+    let task: TaskId = task_id.parse().ok()?;
+    context.state.volumes.values().find(|claim| claim.task == task).map(AsRef::as_ref)
+}
+
 fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
     let VolumeInfo { owner, task_id, .. } = volume;
+    let claim = claim_of(context, task_id);
+    let instance = claim.and_then(|claim| instance_of(context.state, claim));
     let link = if owner.starts_with('/') {
         format!("/ui/app{owner}")
     } else {
@@ -116,7 +137,7 @@ fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
     let cells = vec![
         match &volume.shared_by {
             None => {
-                html! { a href=(link) { (owner) } @if let Some(instance) = volume.member.as_ref().or(volume.instance.as_ref()) { " " (instance) } }
+                html! { a href=(link) { (owner) } @if let Some(instance) = instance { p.note { (instance) } } }
             }
             Some(apps) => html! {
                 (owner) " " (badge("grey", "shared"))
@@ -130,6 +151,7 @@ fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
         html! { @if let Some(bytes) = volume.used_bytes { (memory_of_bytes(bytes)) } },
         state_of(context, volume),
         mirror_of(context, volume),
+        html! { @if let Some(claim) = claim { (super::backups::last_backup(context, claim)) } },
         actions(
             context.principal,
             [
@@ -175,8 +197,7 @@ pub(super) fn mirror_of(context: &PageContext<'_>, volume: &VolumeInfo) -> Marku
 }
 
 fn is_away(context: &PageContext<'_>, volume: &VolumeInfo) -> bool {
-    let (agents, agent) = (&context.measured.conditions, AgentId::new(volume.agent_id.as_str()));
-    volume.state == "lost" || agents.silent_seconds(&agent).is_some() || agents.is_disk_dead(&agent)
+    evidence(context).is_away(context.state, &AgentId::new(volume.agent_id.as_str()))
 }
 
 pub(super) fn mirror_action(context: &PageContext<'_>, volume: &VolumeInfo) -> Option<Action> {
@@ -191,19 +212,10 @@ pub(super) fn mirror_action(context: &PageContext<'_>, volume: &VolumeInfo) -> O
         )
     };
     Some(match (&volume.mirror, &*volume.state) {
-        _ if volume.transfer.is_some() => return None,
-        _ if is_away(context, volume) => {
-            let task: TaskId = volume.task_id.parse().ok()?;
-            super::remedies::failover(
-                context,
-                context.state.volumes.values().find(|claim| claim.task == task)?,
-                true,
-            )?
-            .0
-        }
+        _ if volume.transfer.is_some() || is_away(context, volume) => return None,
         (Some(_), _) => action(
             "Stop mirroring",
-            "The mirror is set aside, and deleted after a day.",
+            &format!("The mirror of {} is set aside, and deleted after a day.", volume.owner),
             "DELETE",
             "mirror",
             " --off",
@@ -231,9 +243,9 @@ pub(super) fn mirror_action(context: &PageContext<'_>, volume: &VolumeInfo) -> O
 /// Returns what deletes a shared volume that no app mounts. Other volumes go with their apps.
 fn removal(volume: &VolumeInfo) -> Option<Action> {
     volume.shared_by.as_ref().filter(|apps| apps.is_empty())?;
-    let (effect, url) =
-        ("Deletes the volume with all its data.", format!("/v1/volumes/{}", segment(&volume.task_id)));
-    Some(Action::removal("Remove", effect, url, "clusterctl volumes remove", &volume.owner, false))
+    let effect = format!("Deletes the volume {} on {} with all its data.", volume.owner, volume.host);
+    let url = format!("/v1/volumes/{}", segment(&volume.task_id));
+    Some(Action::removal("Remove", &effect, url, "clusterctl volumes remove", &volume.owner, None))
 }
 
 fn action_for(volume: &VolumeInfo) -> Option<Action> {

@@ -2,7 +2,8 @@
 //! pages sends it to the REST API, so a page can do nothing that a client could not do.
 
 use maud::{Markup, html};
-use serde_json::Value;
+use serde_json::{Value, json};
+use state::State;
 
 use crate::context::Viewer;
 
@@ -26,6 +27,18 @@ pub(crate) struct Action {
     pub question_url: Option<String>,
     /// Whether it is the main action of its page.
     pub is_main: bool,
+    /// Requests that have to succeed first, in this order.
+    pub before: Vec<EarlierRequest>,
+    /// Whether it is sent even though its project is protected.
+    pub overrides_protection: bool,
+}
+
+/// A `POST` that prepares an action.
+#[derive(Clone, Debug)]
+pub(crate) struct EarlierRequest {
+    pub url: String,
+    /// The address of a volume whose transfer the request begins. The next request waits for its end.
+    pub transfer_url: Option<String>,
 }
 
 /// A field of an action.
@@ -89,6 +102,8 @@ impl Action {
             command,
             question_url: None,
             is_main: false,
+            before: Vec::new(),
+            overrides_protection: false,
         }
     }
 
@@ -119,24 +134,36 @@ impl Action {
         self
     }
 
+    /// Lets the action replace data at `path` although that is protected, and says so.
+    pub fn overriding_protection(self, state: &State, path: &str) -> Self {
+        let Some(group) = state.protected_group(path) else { return self };
+        Self {
+            effect: format!("{} This overrides the protection of {group}.", self.effect),
+            command: format!("{} --override-protection", self.command),
+            overrides_protection: true,
+            ..self
+        }
+    }
+
     /// Has the person type `name` before the action can be sent.
     pub fn confirmed_by(self, name: &str) -> Self {
         self.with_field(FieldTarget::Confirmation, "confirmation", format!("Type {name} to confirm"), name)
     }
 
     /// Creates an action that removes what has this name; the person has to type it. `verb` is the beginning of the command.
-    /// `has_data` says whether there are persistent volumes: they are deleted too, so the effect and the command name them.
+    /// `volumes` names the persistent volumes that are deleted too, if there are any.
     pub fn removal(
         label: &'static str,
         effect: &str,
         url: String,
         verb: &str,
         name: &str,
-        has_data: bool,
+        volumes: Option<String>,
     ) -> Self {
-        let (data, option) = match has_data {
-            true => (" All data in persistent volumes is deleted, too.", " --wipe"),
-            false => ("", ""),
+        let has_data = volumes.is_some();
+        let (data, option) = match volumes {
+            Some(names) => (format!(" All data in persistent volumes is deleted, too: {names}."), " --wipe"),
+            None => (String::new(), ""),
         };
         let command = format!("{verb} {name}{option}");
         let separator = if url.contains('?') { '&' } else { '?' };
@@ -146,7 +173,10 @@ impl Action {
 
     /// Returns the button with its form, or with the reason why the client may not do it.
     pub fn render(&self, principal: Viewer<'_>) -> Markup {
-        let refusal = principal.refusal(self.method, &self.url);
+        let refusal_before = self.before.iter().find_map(|request| principal.refusal("POST", &request.url));
+        let refusal = refusal_before.or_else(|| principal.refusal(self.method, &self.url));
+        let before = self.before.iter().map(|it| json!({"url": it.url, "transferUrl": it.transfer_url}));
+        let before = if self.before.is_empty() { None } else { Some(Value::from_iter(before)) };
         let is_removal = self.fields.iter().any(|field| field.target == FieldTarget::Confirmation);
         // The query may change while a person types into a field.
         let path = self.url.split('?').next().unwrap_or_default();
@@ -158,7 +188,8 @@ impl Action {
                 } @else {
                     summary.button.danger[is_removal && !self.is_main].primary[self.is_main] { (self.label) }
                     form.sheet data-method=(self.method) data-url=(self.url) data-command=(self.command)
-                        data-body=[self.body.as_ref()] data-question=[self.question_url.as_ref()] {
+                        data-body=[self.body.as_ref()] data-question=[self.question_url.as_ref()]
+                        data-before=[before] data-override[self.overrides_protection] {
                         p { (self.effect) }
                         @if !self.fields.is_empty() { div.fields { @for field in &self.fields { (field.render()) } } }
                         p.command { code { (self.command_line()) } }
@@ -270,7 +301,6 @@ pub(crate) fn actions<'a>(principal: Viewer<'_>, actions: impl IntoIterator<Item
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
     use views::request::principal::Principal;
 
     use super::*;

@@ -173,7 +173,7 @@ async fn create_missing(
 
 /// Returns the shared volumes of a group, of an app that has several, or of a list with commas. Only a volume's own id includes one
 /// that is excluded from backups. `None`: the name is that of one volume or backup.
-fn several_volumes(state: &State, names: &str) -> ApiResult<Option<Vec<Arc<VolumeClaim>>>> {
+pub(super) fn several_volumes(state: &State, names: &str) -> ApiResult<Option<Vec<Arc<VolumeClaim>>>> {
     let mut claims = Vec::<Arc<VolumeClaim>>::new();
     for name in names.split(',') {
         let (path, mut own) = (format!("/{}", name.trim_matches('/')), named_volumes(state, name));

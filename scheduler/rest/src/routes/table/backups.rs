@@ -4,7 +4,11 @@ use super::*;
 use crate::handlers::backups;
 
 const NAME: Field = Field("name", Text, "The id of an app, a job, a volume or a backup.");
-const AT: Field = Field("at", Text, "Takes the last backup up to this time; without it, the latest.");
+const AT: Field = Field(
+    "at",
+    Text,
+    "Takes the last backup up to this time, day (`2026-01-31`) or age (`2d`); without it, the latest.",
+);
 
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
