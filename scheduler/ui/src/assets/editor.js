@@ -125,6 +125,29 @@ function linked(text) {
 /** The name of the draft, which a tab keeps for the address of this page. */
 const DRAFT = `gantry-draft ${location.pathname}${location.search}`;
 
+/** Lets the two tabs for a new app share what was entered. The form's document goes to the text, unless the person has typed there. */
+function linkFormAndText(form) {
+  const [formTab, textTab] = document.querySelectorAll('nav.tabs a');
+  if (!textTab) return;
+  const textDraft = `gantry-draft ${textTab.pathname}${textTab.search}`;
+  const onward = form.querySelector('[data-continue]');
+  if (!onward) {
+    // The page of an example has another address than the tab that leads back.
+    formTab.addEventListener('click', () => keptInTab(DRAFT) && keepInTab(textDraft, keptInTab(DRAFT)));
+    return;
+  }
+  const kept = keptInTab(textDraft);
+  const isTyped = kept !== null && !kept.isOfForm;
+  if (isTyped) say('What you typed is kept under "JSON or YAML". This form does not have it.');
+  const carryOver = () => {
+    const ofForm = form.elements.document.value;
+    keepInTab(textDraft, isTyped ? { ...kept, ofForm } : { typed: ofForm, dataset: {}, isOfForm: true });
+  };
+  onward.addEventListener('click', carryOver);
+  // The tab of the document shows an example as long as the form names nothing to run.
+  textTab.addEventListener('click', () => form.elements.image.validity.valid && carryOver());
+}
+
 /** Checks the document of an editor while the person types, and sends it when they ask. */
 function checkDocument(form) {
   const isApp = form.dataset.editor === 'app';
@@ -155,7 +178,12 @@ function checkDocument(form) {
       keepInTab(DRAFT, null);
       location.reload();
     };
-    if (!draft.isOfForm) say('Your draft was restored.', '', { label: 'Discard draft', run });
+    const takeForm = () => {
+      text.value = draft.ofForm;
+      form.dispatchEvent(new Event('input'));
+    };
+    const others = draft.ofForm ? [{ label: 'Replace it with the form', run: takeForm }] : [];
+    if (!draft.isOfForm) say('Your draft was restored.', '', { label: 'Discard draft', run }, ...others);
   }
 
   async function check() {
@@ -175,13 +203,16 @@ function checkDocument(form) {
     const json = read.json.definition ?? typed;
     const group = isApp ? groupOf(json) : null;
     // A deployment that is in the way, perhaps one that fails, must not prevent the plan of what would replace it.
-    const url = isApp ? `/v1/plan?${replacement(json)}&force=true` : '/v1/plan/job';
+    const url = isApp ? `/v1/plan?${replacement(json)}&force=true&extensions=true` : '/v1/plan/job';
+    // The plan of a job has no tag. One that is read before the plan can only be too old, and never too new.
+    const job = isApp ? undefined : fieldsOf(json).id;
+    const known = typeof job === 'string' ? await call('GET', `/v1/jobs/${encodeURIComponent(job)}`) : {};
     const ask = () => (group ? call('PUT', `${group.url}&dryRun=true&extensions=true`, json) : call('POST', url, json));
     const answer = isRead ? await ask() : read;
     if (number !== checks) return;
     definition = json;
-    const [known, knownLabel] = [warning.textContent, button.textContent];
-    plan = { ...answer.json, group: group && { ...group, tag: answer.tag } };
+    const [knownWarning, knownLabel] = [warning.textContent, button.textContent];
+    plan = { ...answer.json, tag: isApp ? answer.tag : known.tag, group: group && { ...group, tag: answer.tag } };
     // A master that has just started may know no leader.
     if (answer.status === 0 || answer.status >= 500) timer = setTimeout(check, 2000);
     else if (answer.status === 401) say('Your draft is saved.', 'error', signInAgain);
@@ -204,7 +235,7 @@ function checkDocument(form) {
     const label = (warning.textContent && `${name} despite the warning`) || (lacksRoom && `${name} despite missing capacity`);
     button.textContent = isMisspelt ? 'Correct or remove the field first' : label || name;
     // What was in the way when the person sent the document.
-    const isKnown = warning.textContent === known && button.textContent === knownLabel;
+    const isKnown = warning.textContent === knownWarning && button.textContent === knownLabel;
     const isWanted = isSent && !button.disabled && (!label || isKnown);
     isSent = false;
     if (isWanted) form.requestSubmit();
@@ -230,32 +261,103 @@ function checkDocument(form) {
     [output.textContent, warning.textContent, button.textContent, button.disabled] = ['', '', 'Accepted', true];
   };
 
-  /** Deploys a group that is still as it was when its plan was made: apps that the document does not list are removed. */
-  function deployGroup({ group: { id, url, tag }, removed }) {
+  const readEdited = () => call('GET', `${isApp ? '/v2/apps' : '/v1/jobs/'}${form.dataset.edited}?extensions=true`);
+
+  /** Says that another person has changed something that the document replaces, beside the plan as it is now. `before` is the plan
+   *  that the person has read. */
+  async function tellConflict(before) {
+    const existing = (one) => (one.group ? Number(Boolean(one.group.tag)) : (one.apps ?? [one]).filter(({ created }) => !created).length);
+    const { edited } = form.dataset;
+    const current = edited ? await readEdited() : {};
+    await check();
+    // The person has typed meanwhile, or the document no longer has a plan.
+    if (!plan || button.disabled) return say('This was changed since you opened the page. Nothing was sent.', 'warning');
+    const [read, now] = [existing(before), existing(plan)];
+    const isGone = current.status === 404;
+    const verb = ((isGone || now < read) && 'removed') || (now > read && 'created') || 'changed';
+    const shown = plan;
+    const run = () => {
+      // From here on, the change is based on the plan that the person has seen.
+      if (current.tag) form.dataset.tag = current.tag;
+      else delete form.dataset.tag;
+      keep();
+      deploy(shown, true);
+    };
+    say(`This was ${verb} since you opened the page. The plan shows what you would revert.`, 'warning', { label: 'Continue anyway', run });
+  }
+
+  /** Sends a request only if all that it replaces is still as in the plan, and the edited app still as when the page was opened. */
+  async function sendUnchanged(planned, request, headers) {
+    const { edited, tag } = form.dataset;
+    const conflict = () => tellConflict(planned);
+    const touched = isApp ? [...planned.apps, ...(planned.removed ?? [])].map(idOf) : [];
+    // A request has one condition, and for a list or a group that is the tag of its plan.
+    if (tag && headers['if-match'] !== tag && touched.includes(edited)) {
+      const current = await readEdited();
+      if (current.status === 404 || (current.ok && current.tag !== tag)) return conflict();
+    }
+    return change(name, { ...request, headers, conflict, refused: check });
+  }
+
+  /** Deploys a group: apps that the document does not list are removed. */
+  function deployGroup(planned, isConfirmed) {
+    const { group: { id, url, tag }, removed = [] } = planned;
     const done = leaveFor(`/ui/apps?group=${id}`, '', warning.textContent);
-    const target = deletesData({ removed }) ? `${url}&wipe=true` : url;
-    const request = { method: 'PUT', url: target, body: definition, done, refused: check };
-    const send = () => change(name, { ...request, headers: tag ? { 'if-match': tag } : { 'if-none-match': '*' } });
-    if (!tag) return send();
-    const ended = listed(removed.map(({ app }) => app));
+    const wiped = removed.filter((app) => app.deletesData).map(idOf);
+    const request = { method: 'PUT', url: wiped.length > 0 ? `${url}&wipe=true` : url, body: definition, done };
+    const send = () => sendUnchanged(planned, request, tag ? { 'if-match': tag } : { 'if-none-match': '*' });
+    if (wiped.length === 0 && (!tag || isConfirmed)) return send();
+    const ended = listed(removed.map(idOf));
     const removal = ended && ` This removes ${ended}.`;
     const question = `The group ${id} exists already. The plan shows what would change.${removal}`;
-    if (!deletesData({ removed })) return say(question, 'warning', { label: 'Replace it', run: send });
+    if (wiped.length === 0) return say(question, 'warning', { label: 'Replace it', run: send });
     // What cannot be undone asks for the name of the thing.
     const [field, typed] = [document.createElement('label'), document.createElement('input')];
     Object.assign(typed, { type: 'text', autocomplete: 'off', spellcheck: false });
     field.append(` Type ${id} to confirm `, typed);
     const run = () => (typed.value.trim() === id ? send() : typed.focus());
-    say(question, 'warning', { label: 'Replace it and delete the data', run });
+    const data = `It deletes all data in the persistent volumes of ${wiped.join(', ')}.`;
+    say(`${question} ${data}`, 'warning', { label: 'Replace it and delete the data', run });
     notice.querySelector('button').before(field);
   }
 
-  const onward = form.querySelector('[data-continue]');
-  const carryOver = () => keepInTab(`gantry-draft ${onward.pathname}${onward.search}`, { typed: text.value, dataset: {}, isOfForm: true });
-  onward?.addEventListener('click', carryOver);
-  // The tab of the document shows an example as long as the form names nothing to run.
-  const tab = [...document.querySelectorAll('nav.tabs a')].find(({ href }) => href === onward?.href);
-  tab?.addEventListener('click', () => form.elements.image.validity.valid && carryOver());
+  /** Sends the document of a plan. Unless `isConfirmed`, it asks before it replaces anything but what the page edits. */
+  function deploy(planned, isConfirmed) {
+    if (planned.group) return deployGroup(planned, isConfirmed);
+    const parts = planned.apps ?? [planned];
+    if (parts.length === 0) return say('The definition has no app.', 'error');
+    const id = idOf(parts[0]);
+    const isList = definition.trim().startsWith('[');
+    const { edited, tag } = form.dataset;
+    const isEdited = !isList && id === edited;
+    const page = parts.length > 1 ? listOf(parts.map(idOf)) : `/ui/app${id}`;
+    // Fields that no app or job has are only in the document, so that stays in view with them.
+    const accepted = warning.textContent.includes(NOT_KEPT) ? '' : warning.textContent;
+    const done = leaveFor(isApp ? page : `/ui/job/${id}`, isList ? '' : id, accepted);
+    const request = { method: 'PUT', body: definition, done };
+    const existing = parts.filter(({ created }) => !created).map(idOf);
+    let headers = planned.tag ? { 'if-match': planned.tag } : {};
+    if (!isApp && planned.created) {
+      // It refuses a job that exists.
+      [request.method, request.url] = ['POST', '/v1/jobs'];
+    } else if (isEdited && tag) {
+      request.url = isApp ? `/v2/apps${id}?${replacement(definition)}` : `/v1/jobs/${id}?replaceSchedules=true`;
+      headers = { 'if-match': tag };
+    } else if (isApp) {
+      request.url = `/v2/apps?${replacement(definition)}`;
+      if (!isList) request.body = `[${definition}]`;
+      if (existing.length === 0) headers = { 'if-none-match': '*' };
+    } else {
+      request.url = `/v1/jobs/${id}?replaceSchedules=true`;
+    }
+    const send = () => sendUnchanged(planned, request, headers);
+    if (isEdited || isConfirmed || existing.length === 0) return send();
+    const [verb, object] = existing.length === 1 ? ['exists', 'it'] : ['exist', 'them'];
+    const question = `${listed(existing)} ${verb} already. The plan shows what would change.`;
+    return say(question, 'warning', { label: `Replace ${object}`, run: send });
+  }
+
+  if (isApp) linkFormAndText(form);
   form.addEventListener('input', () => {
     const pasted = text.value.match(SHELL_COMMAND);
     if (pasted) text.value = pasted[2];
@@ -279,40 +381,7 @@ function checkDocument(form) {
       check();
       return;
     }
-    if (plan.group) return deployGroup(plan);
-    const planned = plan.apps ?? [plan];
-    if (planned.length === 0) return say('The definition has no app.', 'error');
-    const id = idOf(planned[0]);
-    const isList = definition.trim().startsWith('[');
-    const { edited, tag } = form.dataset;
-    const isEdited = !isList && id === edited;
-    const page = planned.length > 1 ? listOf(planned.map(idOf)) : `/ui/app${id}`;
-    // Fields that no app or job has are only in the document, so that stays in view with them.
-    const accepted = warning.textContent.includes(NOT_KEPT) ? '' : warning.textContent;
-    const done = leaveFor(isApp ? page : `/ui/job/${id}`, isList ? '' : id, accepted);
-    const request = { method: 'PUT', body: definition, done, refused: check };
-    if (isApp && isEdited) {
-      request.url = `/v2/apps${id}?${replacement(definition)}`;
-    } else if (isApp) {
-      request.url = `/v2/apps?${replacement(definition)}`;
-      if (!isList) request.body = `[${definition}]`;
-    } else if (plan.created) {
-      [request.method, request.url] = ['POST', '/v1/jobs'];
-    } else {
-      request.url = `/v1/jobs/${id}?replaceSchedules=true&extensions=true`;
-    }
-    const send = (headers) => change(name, { ...request, headers });
-    const existing = planned.filter(({ created }) => !created).map(idOf);
-    if (isEdited) {
-      send(tag && request.method === 'PUT' ? { 'if-match': tag } : {});
-    } else if (existing.length === 0) {
-      // Another person may create it at the same time. `POST /v1/jobs` refuses jobs that exist.
-      send(isApp ? { 'if-none-match': '*' } : {});
-    } else {
-      const [verb, object] = existing.length === 1 ? ['exists', 'it'] : ['exist', 'them'];
-      const question = `${listed(existing)} ${verb} already. The plan shows what would change.`;
-      say(question, 'warning', { label: `Replace ${object}`, run: () => send({}) });
-    }
+    deploy(plan, false);
   });
   output.textContent = 'Checking...';
   check();
