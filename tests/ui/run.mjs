@@ -2,23 +2,26 @@
 // whole form takes minutes, so it goes on and finds all failures.
 
 import { close, openProfile, options } from './browser.mjs';
+import * as dataSteps from './data.mjs';
 import * as formSteps from './forms.mjs';
 import * as lookSteps from './looks.mjs';
 import * as projectSteps from './projects.mjs';
 import { useRoutes } from './routes.mjs';
 import * as pageSteps from './steps.mjs';
 import { useTerminal } from './terminal.mjs';
+import * as wholeSteps from './whole.mjs';
 
-const steps = { ...pageSteps, ...formSteps, ...lookSteps, ...projectSteps, useRoutes, useTerminal };
+const steps = { ...pageSteps, ...formSteps, ...lookSteps, ...projectSteps, ...dataSteps, ...wholeSteps, useRoutes, useTerminal };
 const SHORT = [
   'deploy', 'searchDocs', 'tryRequest', 'keepExisting', 'deployGroup', 'findCause', 'repair', 'runCommand', 'tellTrouble',
-  'readLogs', 'findInLog', 'useRoutes', 'deployByForm', 'rollBackProject', 'lookAtSome',
+  'readLogs', 'findInLog', 'useRoutes', 'deployByForm', 'keepColleaguesChange', 'keepTypedText', 'rollBackProject', 'lookAtSome',
 ];
 const FULL = [
   'lookAtEmpty', 'deploy', 'searchDocs', 'tryRequest', 'keepExisting', 'deployGroup', 'openTabs', 'findCause', 'repair', 'upgrade',
   'goBack', 'changeOneOfTwo', 'scaleTooFar', 'scaleByKeyboard', 'followLogs', 'tellTrouble', 'masterReturns', 'readLogs', 'findInLog',
   'drain', 'runJob', 'waitAtMaximum', 'runCommand', 'readEnded', 'manyTabs', 'manyLogs', 'missNothing', 'useRoutes', 'deployByForm',
   'useTerminal', 'keepSecret', 'addChannel', 'restoreBackup', 'rollBackProject', 'operateProject', 'browseMachines',
+  'keepColleaguesChange', 'keepTypedText', 'downloadLog', 'recoverWithoutMirror', 'recoverWithMirror', 'pickBackup',
   'setQuota', 'followLoad', 'finishOnce', 'loseMachine', 'lookAtAll', 'lookAtMany', 'loseLeader', 'signIn',
 ];
 

@@ -59,6 +59,85 @@ async function readFrames(response, take) {
   }
 }
 
+/** Docker drops the beginning of a container's log without a mark, and keeps at least this much, with its own JSON around each line. */
+const KEPT_BYTES = 9_500_000;
+const DOCKER_BYTES_PER_LINE = 45;
+
+/** Collects the frames of `/v1/log-stream` as the text of a file, and notes all that the text lacks. */
+function logCollector(find) {
+  const [outputs, missing, parts, bytesOfTasks] = [new Map(), new Set(), [], new Map()];
+  let [count, isWhole] = [0, false];
+  const add = (output, written) => {
+    // Agents of earlier releases do not search.
+    const wanted = written.filter((line) => `${output.name} ${line.replace(COLOUR, '')}`.toLowerCase().includes(find.toLowerCase()));
+    const named = (line) => (output.isUntimed ? `${output.name} ${line}\n` : `${line.replace(' ', () => ` ${output.name} `)}\n`);
+    parts.push(wanted.map(named).join(''));
+    count += wanted.length;
+  };
+  const addRest = (output) => {
+    if (output.rest) add(output, [output.rest]);
+    output.rest = '';
+  };
+  function take(number, frame) {
+    const kind = String.fromCharCode(frame[0]);
+    const text = () => new TextDecoder().decode(frame.subarray(1));
+    const output = outputs.get(number);
+    if (kind === 's') outputs.set(number, { ...JSON.parse(text()), decoder: new TextDecoder(), rest: '' });
+    else if (kind === 'x' || kind === 'n') missing.add(text());
+    else if (!output) isWhole ||= kind === 'e';
+    else if (kind === 't') output.isUntimed = true;
+    else if (kind === 'e') addRest(output);
+    else if (kind === 'g') {
+      addRest(output);
+      parts.push(`(lines of ${output.name} are missing here)\n`);
+      missing.add(`the ${output.file} of ${output.name} lacks lines that were rotated away`);
+    } else if (kind === 'd') {
+      const written = (output.rest + output.decoder.decode(frame.subarray(13), { stream: true })).split('\n');
+      output.rest = written.pop();
+      add(output, written);
+      bytesOfTasks.set(output.name, (bytesOfTasks.get(output.name) ?? 0) + frame.length + written.length * DOCKER_BYTES_PER_LINE);
+    }
+  }
+  function finish() {
+    outputs.forEach(addRest);
+    if (!isWhole) missing.add('the connection broke off, so the end is missing');
+    for (const [task, bytes] of bytesOfTasks) {
+      if (bytes > KEPT_BYTES) missing.add(`the log of ${task} is so long that its beginning may have been rotated away`);
+    }
+    return { parts, count, missing: [...missing], tasks: new Set([...outputs.values()].map(({ task }) => task)).size };
+  }
+  return { take, finish };
+}
+
+/** Saves all that the agents have of a log, and not only the lines that the page shows. The file begins with what it lacks. */
+async function downloadLog(query) {
+  const collector = logCollector(query.get('find') ?? '');
+  // Also the tasks that have ended, as far as the masters remember them.
+  query.set('endedSince', query.get('since') ?? new Date(0).toISOString());
+  say('Download: reading the log. Stay on this page.');
+  try {
+    const response = await fetch(`/v1/log-stream?${query}`);
+    if (!response.ok) return say(`Download: ${explain(await response.json())}`, 'error');
+    // What has arrived is saved, with a note.
+    await readFrames(response, collector.take).catch(() => {});
+  } catch {
+    return say('Download: the master is not responding.', 'error');
+  }
+  const { parts, count, missing, tasks } = collector.finish();
+  const chosen = { file: 'only the output', container: 'only the container', find: 'only lines with', since: 'only the last seconds:' };
+  const filters = Object.keys(chosen).filter((key) => query.has(key)).map((key) => `${chosen[key]} ${query.get(key)}`);
+  const notes = [...filters, ...missing];
+
+  const link = document.createElement('a');
+  link.href = URL.createObjectURL(new Blob([...notes.map((note) => `(${note})\n`), ...parts], { type: 'text/plain' }));
+  link.download = `${location.pathname.split('/').at(-1)}-log.txt`;
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), 60000);
+  const earlier = query.has('task') ? '' : ' Those of earlier tasks are in the archive.';
+  const saved = `Download: saved ${count} lines of ${tasks === 1 ? '1 task' : `${tasks} tasks`}.${earlier}`;
+  return say([saved, ...notes.map((note) => `Note: ${note}.`)].join('\n'), missing.length > 0 ? 'warning' : '');
+}
+
 /** Follows the log of an app or a task. The agents search it, since it may be much longer than what is shown. */
 function showLog(section) {
   const parts = ['form', 'pre', '.log-state', '.newer', '.cut'];
@@ -149,7 +228,7 @@ function showLog(section) {
       cut.hidden = false;
       cut.textContent = find.value
         ? 'Only the newest matches are shown. Narrow your search to see older lines.'
-        : 'Earlier lines are not shown. "Find" searches them, too, and you can download the full log from the task page.';
+        : 'Earlier lines are not shown. "Find" searches them, too, and "Download" saves them.';
     }
     while (lines.childElementCount > most) lines.firstChild.remove();
     if (follows) goToEnd();
@@ -305,13 +384,12 @@ function showLog(section) {
     if (find.value) restart();
   });
   for (const choice of choices) choice.addEventListener('input', restart);
-  save.addEventListener('click', () => {
-    const link = document.createElement('a');
-    const texts = [cut.hidden ? '' : `${cut.textContent}\n`, ...[...lines.children].map((line) => line.textContent)];
-    link.href = URL.createObjectURL(new Blob(texts, { type: 'text/plain' }));
-    link.download = `${location.pathname.split('/').at(-1)}-log.txt`;
-    link.click();
-    setTimeout(() => URL.revokeObjectURL(link.href), 10000);
+  save.addEventListener('click', async () => {
+    const query = new URL(section.dataset.log, location.origin).searchParams;
+    for (const { name, value } of [...choices, find]) if (value) query.set(name, value);
+    save.disabled = true;
+    await downloadLog(query);
+    save.disabled = false;
   });
   newer.addEventListener('click', () => {
     [follows, newer.hidden] = [true, true];
