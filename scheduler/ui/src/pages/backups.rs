@@ -1,6 +1,6 @@
 //! The page of backups: their settings, and the last backup and the mirror of each volume.
 
-use api::{BackupSettingsInfo, BackupSubjectInfo, VolumeInfo};
+use api::{BackupSettingsInfo, BackupSubjectInfo, UnsavedPlaceInfo, VolumeInfo};
 use maud::{Markup, html};
 use spec::backups::BackupSubject;
 use state::VolumeClaim;
@@ -13,7 +13,7 @@ use crate::context::PageContext;
 use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget, buttons};
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{
-    TableRow, age, badge, empty, list_page, memory_of_bytes, sentence, table, until,
+    ROWS_MAX, TableRow, age, badge, empty, list_page, memory_of_bytes, sentence, table, until,
 };
 use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
@@ -62,9 +62,28 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
                 (shown.links)
             }
         }
+        (unsaved_places(&status.unsaved))
         p.command data-key="command" { code { "clusterctl backups" } }
     };
     Page::new("Backups", "app: job: agent:", content)
+}
+
+/// Lists the places with data that no backup has; nothing if there are none.
+pub(super) fn unsaved_places<'a>(places: impl IntoIterator<Item = &'a UnsavedPlaceInfo>) -> Markup {
+    let places = Vec::from_iter(places.into_iter().filter(|place| place.keeps_data));
+    let rows = places.iter().take(ROWS_MAX).map(|it| TableRow {
+        key: format!("{} {}", it.name, it.place),
+        cells: vec![html! { (it.name) }, html! { code { (it.place) } }, sentence(&it.reason)],
+    });
+    html! {
+        @if !places.is_empty() {
+            section data-key="unsaved" aria-labelledby="unsaved" {
+                h2 #unsaved { "Data without a backup" }
+                (table(&["Of", "Place", "Why"].map(Text), rows))
+                @if places.len() > ROWS_MAX { p.note { code { "clusterctl backups" } " lists all " (places.len()) "." } }
+            }
+        }
+    }
 }
 
 fn settings_of(context: &PageContext<'_>, settings: &BackupSettingsInfo) -> Markup {
@@ -101,7 +120,9 @@ fn row(context: &PageContext<'_>, subject: &BackupSubjectInfo, volumes: &[Volume
             "cluster" => html! { "Cluster state" },
             "check" => html! { "Repository check" },
             "prune" => html! { "Pruning" },
-            kind => html! { (subject.name) p.note { (instance.as_deref().unwrap_or(kind)) } },
+            kind => {
+                html! { (subject.name) p.note { (subject.host_path.as_deref().or(instance.as_deref()).unwrap_or(kind)) } }
+            }
         },
         match claim {
             Some(claim) if context.state.backups.is_some() => last_backup(context, claim),
@@ -126,7 +147,8 @@ pub(super) fn last_backup(context: &PageContext<'_>, claim: &VolumeClaim) -> Mar
     let Some(backups) = &state.backups else {
         return html! { "Off. " a href="/ui/backups" { "Set up backups" } };
     };
-    let own = backups.record(&BackupSubject::Volume(key.clone())).succeeded_at;
+    let record = backups.record(&BackupSubject::Volume(key.clone()));
+    let own = if state.has_only_empty_backup(claim) { None } else { record.succeeded_at };
     let is_of_removed = |subject: &BackupSubject| matches!(subject, BackupSubject::Volume(other) if other.owner == key.owner && !state.volumes.contains_key(other));
     let earlier = || {
         let removed = backups.records.iter().filter(|(subject, _)| is_of_removed(subject));

@@ -23,6 +23,11 @@ pub(super) fn instance_of(state: &State, claim: &VolumeClaim) -> Option<String> 
 /// Returns `/shop/db_data on node-1`, or `/db (instance 5f0c2a91, data) on node-1`.
 pub(super) fn volume_name(state: &State, claim: &VolumeClaim) -> String {
     let info = volume_info(state, claim, VolumeMeasurement::default());
+    if claim.carries_host_path()
+        && let Some(path) = state.host_path_of(claim)
+    {
+        return format!("the directory {path} on {}", info.host);
+    }
     match instance_of(state, claim) {
         None => format!("{} on {}", info.owner, info.host),
         Some(instance) => {

@@ -1,12 +1,12 @@
 //! Whether the data of a project would survive the loss of its machine: the mirror and the backup of each volume.
 
 use base::cold::ColdSort;
-use base::ids::GroupId;
+use base::ids::{GroupId, JobId};
 use diagnosis::problems::{Problem, ProblemCause};
 use maud::{Markup, html};
 use spec::backups::BackupSubject;
 use state::VolumeClaim;
-use views::json::backups::subject_info;
+use views::json::backups::{backup_status, subject_info};
 use views::json::volumes::{VolumeMeasurement, volume_info};
 
 use crate::context::PageContext;
@@ -57,6 +57,10 @@ pub(super) fn section(context: &PageContext<'_>, group: &GroupId, problems: &[Pr
     rows.cold_sort_by_key(|(protection, _)| *protection);
     let total = rows.len();
     let columns = ["Volume", "Protection", "Host", "Mirror", "Backup", "Actions"].map(Text);
+    let mut unsaved = backup_status(context.state).unsaved;
+    let job_path = |name: &str| JobId::parse(name).map(|job| job.path());
+    unsaved
+        .retain(|it| group.contains(&it.name) || job_path(&it.name).is_ok_and(|path| group.contains(&path)));
     html! {
         section data-key="data" aria-labelledby="data" {
             h2 #data { "Data" }
@@ -64,6 +68,7 @@ pub(super) fn section(context: &PageContext<'_>, group: &GroupId, problems: &[Pr
             @else { (table(&columns, rows.into_iter().take(ROWS_MAX).map(|(_, row)| row))) }
             @if total > ROWS_MAX { p { a href="/ui/volumes" { "All volumes" } } }
         }
+        (super::backups::unsaved_places(&unsaved))
     }
 }
 
@@ -79,8 +84,9 @@ fn row(context: &PageContext<'_>, claim: &VolumeClaim, problems: &[Problem]) -> 
             )
     });
     let mirror = volume.mirror.as_ref().and_then(|mirror| mirror.taken_at.zip(mirror.host.as_ref()));
+    let has_mirror = mirror.is_some() && !context.state.is_bare_anchor(claim);
     let has_backup = backup.succeeded_at.is_some() && !is_same_disk;
-    let protection = Protection::of(mirror.is_some(), has_backup, has_problem || volume.state == "lost");
+    let protection = Protection::of(has_mirror, has_backup, has_problem || volume.state == "lost");
     let cells = vec![
         html! { (volume.owner) @if let Some(instance) = super::data_names::instance_of(context.state, claim) { p.note { (instance) } } },
         protection.badge(),
