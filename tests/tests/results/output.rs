@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, ensure};
 use gantry_tests::TestImage;
-use harness::{ProcessCluster, docker, wait_for};
+use harness::{ProcessCluster, RestClient, docker, wait_for};
 
 use super::{expect, words};
 
