@@ -72,6 +72,7 @@ impl UseSampler {
 }
 
 /// Waits for the end of a container's first process, and reads its control group while that still exists.
+#[allow(unsafe_code, reason = "tokio registers a descriptor only in an unsafe call")]
 async fn use_at_exit(runtime: &dyn Runtime, task: &TaskId) -> Option<TotalUse> {
     if runtime.kind() != RuntimeKind::Docker {
         return None;
@@ -80,7 +81,8 @@ async fn use_at_exit(runtime: &dyn Runtime, task: &TaskId) -> Option<TotalUse> {
     // That is mostly the one with the lowest number. If not, it is among those that are left afterwards.
     while let Some(pid) = cgroup.pids().into_iter().min().and_then(Pid::from_raw) {
         let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { break };
-        let process = AsyncFd::with_interest(process, Interest::READABLE).ok()?;
+        // SAFETY: an `OwnedFd` keeps its descriptor open and unchanged for as long as it exists.
+        let process = unsafe { AsyncFd::register_with_interest(process, Interest::READABLE) }.ok()?;
         let _has_ended = process.readable().await.ok()?;
         if cgroup.pids().contains(&pid.as_raw_nonzero().get()) {
             break;
