@@ -263,7 +263,7 @@ pub(crate) fn check_not_superseded(directory: &Path) -> io::Result<()> {
     ))
 }
 
-fn label_path(directory: &Path) -> PathBuf {
+pub(super) fn label_path(directory: &Path) -> PathBuf {
     directory.with_added_extension("json")
 }
 

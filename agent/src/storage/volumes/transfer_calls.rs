@@ -95,13 +95,13 @@ pub(crate) async fn answer(
             TransferBody::default()
         }
         VolumeAction::Sync(step) => {
-            let name = call.directory.shared_name().map(str::to_owned);
-            let name = name.ok_or_else(|| io::Error::other("only shared volumes can be edited"))?;
             let answer = body.read_by(move |mut input| {
                 let _writing = locked(&progress);
-                super::sync::answer(&path, &name, step, &mut input)
+                super::sync::answer(&path, &call.directory, step, &mut input)
             });
-            answer.await?.into()
+            let answer = answer.await;
+            volumes.changed.notify_one();
+            answer?.into()
         }
         VolumeAction::Pack => {
             TransferBody::written_by(move |out| {

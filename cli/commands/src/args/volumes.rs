@@ -11,16 +11,20 @@ pub struct DataArgs {
     /// Copy the project's volumes from the local Docker into the cluster, without asking.
     #[arg(long)]
     pub take_over: bool,
-    /// Start with empty volumes, although the local Docker has some of the project.
+    /// Start with empty volumes, although the local Docker has some of the project, or they are `external`.
     #[arg(long, conflicts_with = "take_over")]
     pub start_empty: bool,
-    /// Where both sides have changed this file, or files in this folder, overwrite the cluster's. Also takes the name of a secret.
+    /// Send your changes of this file, or of files in this folder, even if git doesn't track them or the cluster's have changed too.
+    /// What tasks have written to them is set aside. Also takes the name of a secret.
     #[arg(long, value_name = "PATH", value_parser = local_path)]
     pub keep_local: Vec<PathBuf>,
     /// Where both sides have changed this file, or files in this folder, keep the cluster's. Also skips the edits of files there that
     /// git doesn't track. Also takes the name of a secret.
     #[arg(long, value_name = "PATH", value_parser = local_path)]
     pub keep_cluster: Vec<PathBuf>,
+    /// Whether the folders are sent for the command of `compose run`.
+    #[arg(skip)]
+    pub is_for_command: bool,
 }
 
 /// Resolves a path as Compose does that of a mount: without following links. The file may be deleted.

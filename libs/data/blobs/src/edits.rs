@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use base::tagged::{put, take};
 use fs_tree::handle::{
-    is_gone, link_target, look_at, look_below, look_in, naming, path_of, sync_file_system,
+    is_gone, link_target, link_to, look_at, look_below, look_in, naming, path_of, sync_file_system,
 };
 use fs_tree::metadata::FileMetadata;
 use fs_tree::pack_selection;
@@ -140,14 +140,46 @@ impl EditList {
         pack_selection(source, Path::new(""), &|path| paths.contains(path), out)
     }
 
+    /// Gives the files in `directory` that the edits replace or delete a second name below `kept`, and returns their paths. A task that
+    /// has one of them open then goes on writing to the kept one.
+    pub fn keep_replaced(&self, directory: &Path, kept: &Path) -> io::Result<Vec<&Path>> {
+        let root = look_at(directory)?;
+        let mut paths = Vec::new();
+        for (path, old, _) in self.contents() {
+            if !matches!(old, Fingerprint::File(_) | Fingerprint::Link(_)) {
+                continue;
+            }
+            let Some(file) = find(&root, path)? else { continue };
+            let Some((parent, name)) = path.parent().zip(path.file_name()) else { continue };
+            let parent = make_directories(&look_at(kept)?, parent)?;
+            match link_to(&file, &parent, name) {
+                // Without root's rights, only the owner of a file may link it.
+                Err(_) if file.metadata()?.is_file() => {
+                    let mut copy = File::create_new(path_of(&parent).join(name))?;
+                    io::copy(&mut File::open(path_of(&file))?, &mut copy)?;
+                }
+                linked => linked.map_err(naming(Path::new(""), path))?,
+            }
+            paths.push(path);
+        }
+        sync_file_system(&root)?;
+        Ok(paths)
+    }
+
     /// Edits `directory` with the files in `staged`, where the archive is unpacked. Changes nothing if a file on either side is not
-    /// as expected.
-    pub fn apply(&self, directory: &Path, staged: &Path) -> io::Result<()> {
+    /// as expected, or if `before_changes` fails.
+    pub fn apply(
+        &self,
+        directory: &Path,
+        staged: &Path,
+        before_changes: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
         for (path, old, new) in self.contents() {
             if Fingerprint::of(staged, path)? != new || Fingerprint::of(directory, path)? != old {
                 return Err(io::Error::other(format!("{} has just changed; try again", path.display())));
             }
         }
+        before_changes()?;
         let root = look_at(directory)?;
         let staged = look_at(staged)?;
         let top = Path::new("");
@@ -176,6 +208,16 @@ fn find(root: &File, path: &Path) -> io::Result<Option<File>> {
         Err(error) if is_gone(&error) => Ok(None),
         found => found.map(Some),
     }
+}
+
+/// Returns the directory at `path` below `root`, and creates what is missing of it.
+fn make_directories(root: &File, path: &Path) -> io::Result<File> {
+    path.iter().try_fold(root.try_clone()?, |outer, name| {
+        match rustix::fs::mkdirat(&outer, name, Mode::RWXU) {
+            Ok(()) | Err(Errno::EXIST) => look_in(&outer, name),
+            Err(error) => Err(error.into()),
+        }
+    })
 }
 
 /// A directory stays if tasks have put files into it.
@@ -233,7 +275,7 @@ mod tests {
         let list: EditList = decode(&mut input)?;
         let staged = tempfile::tempdir()?;
         crate::unpack_tar(input, staged.path(), |_, _| Ok(()))?;
-        list.apply(volume, staged.path())
+        list.apply(volume, staged.path(), || Ok(()))
     }
 
     fn with_files(paths: &[&str], text: &str) -> tempfile::TempDir {

@@ -1,6 +1,6 @@
 //! What the leader asks of an agent about persistent volumes.
 
-use base::ids::InstanceId;
+use base::ids::{InstanceId, TaskId};
 use serde::{Deserialize, Serialize};
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::ReleaseGround;
@@ -60,7 +60,7 @@ pub enum VolumeAction {
 }
 
 /// The steps in which a client brings its edits into a shared volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncStep {
     /// Answers with what the client of the last edit has recorded.
     Record,
@@ -68,6 +68,11 @@ pub enum SyncStep {
     Compare,
     /// Applies the edits in the body, and stores their record.
     Edit,
+    /// Like `Edit`, and sets the files aside that it overwrites or deletes. Since protocol 13.
+    Replace {
+        /// The task whose writes the copy is listed as.
+        writer: TaskId,
+    },
 }
 
 /// A call about a copy that no task is to use. Since protocol 10.

@@ -17,6 +17,8 @@ use crate::responses::response;
 
 /// The first version of the protocol with [`VolumeAction::Sync`].
 const SYNC_SINCE: u16 = 10;
+/// The first one with [`SyncStep::Replace`].
+const REPLACE_SINCE: u16 = 13;
 
 /// `POST /v1/volumes`.
 pub(crate) async fn create(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiResult {
@@ -53,7 +55,13 @@ pub(crate) async fn sync(api: &ApiContext, request: &ApiRequest, id: &str) -> Ap
         Some("record") => SyncStep::Record,
         Some("compare") => SyncStep::Compare,
         Some("edit") => SyncStep::Edit,
-        _ => return Err(ApiError::bad_request("`step` must be record, compare or edit")),
+        Some("replace") => {
+            let (state, claim) = (api.cluster.state(), volumes::find(api, id)?);
+            let writer =
+                state.tasks_with_volumes(&claim).first().map_or(&claim.task, |task| &task.id).clone();
+            SyncStep::Replace { writer }
+        }
+        _ => return Err(ApiError::bad_request("`step` must be record, compare, edit or replace")),
     };
     let settled = || {
         let claim = volumes::find(api, id)?;
@@ -64,13 +72,18 @@ pub(crate) async fn sync(api: &ApiContext, request: &ApiRequest, id: &str) -> Ap
     };
     let claim = settled()?;
     volumes::check_answers(api, &claim.agent)?;
-    if let Some(agent) = api.cluster.state().agents.get(&claim.agent)
-        && !speaks(&agent.info.version, SYNC_SINCE)
-    {
+    if let Some(agent) = api.cluster.state().agents.get(&claim.agent) {
         let host = &agent.info.hostname;
-        return Err(ApiError::conflict(format!(
-            "Agents edit volumes since version 0.5: upgrade the one on {host}"
-        )));
+        if !speaks(&agent.info.version, SYNC_SINCE) {
+            return Err(ApiError::conflict(format!(
+                "Agents edit volumes since version 0.5: upgrade the one on {host}"
+            )));
+        }
+        if matches!(step, SyncStep::Replace { .. }) && !speaks(&agent.info.version, REPLACE_SINCE) {
+            return Err(ApiError::conflict(format!(
+                "Agents set replaced files aside since version 0.8: upgrade the one on {host}"
+            )));
+        }
     }
     let directory = claim.directory(claim.copies.number);
     let call = AgentCall::Volume(VolumeCall { directory, stopped: None, action: VolumeAction::Sync(step) });

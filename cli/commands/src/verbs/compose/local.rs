@@ -19,7 +19,7 @@ use crate::output::table::paint;
 use crate::output::terminal;
 
 /// Files whose only purpose is that Git keeps their directory.
-const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
+pub const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 
 pub fn options(args: ProjectArgs) -> anyhow::Result<Options> {
     let ProjectArgs { files, project_name, profiles, env_files, project_directory, .. } = args;

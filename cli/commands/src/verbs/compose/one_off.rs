@@ -105,7 +105,8 @@ async fn prepare(
         });
         control::apply_within(master, unready, &TaskControl::Start, true, REMOVAL.timeout).await?;
     }
-    let alone = UpArgs { services: vec![service.clone()], no_deps: true, ..common() };
+    let data = crate::args::DataArgs { is_for_command: true, ..args.data.clone() };
+    let alone = UpArgs { services: vec![service.clone()], no_deps: true, data, ..common() };
     Ok(up::prepare(master, own, &alone).await?.0)
 }
 

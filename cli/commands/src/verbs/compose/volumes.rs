@@ -1,5 +1,6 @@
 //! Brings the data of a project into its volumes: what Compose has left in Docker, local folders, and later edits of those.
 
+mod databases;
 mod docker;
 mod folder;
 mod host_paths;
@@ -114,7 +115,6 @@ pub async fn plan(
             ));
         }
     }
-    folders.iter().for_each(FolderUpdate::note_unreadable);
     if only_plans {
         folders
             .iter()
@@ -124,6 +124,7 @@ pub async fn plan(
     if !errors.is_empty() {
         return Err(local::refusal(&errors, &[]));
     }
+    folders.iter().for_each(|folder| folder.note_unsent(args));
     for app in translation.apps.values_mut() {
         let revisions = app
             .shared_volumes
@@ -259,16 +260,37 @@ async fn offer_take_over(
     let wanted: Vec<_> = all
         .filter(|(name, _)| is_mounted(translation, name) && (args.take_over || is_unused(name)))
         .collect();
-    let left = if wanted.is_empty() { Vec::new() } else { docker::volumes().await };
+    let has_new = wanted.iter().any(|(name, _)| !existing.contains_key(*name) && !name.starts_with('/'));
+    let listed = if wanted.is_empty() { Ok(Vec::new()) } else { docker::volumes().await };
+    let left = match listed {
+        Ok(left) => left,
+        Err(_) if !has_new || args.start_empty => Vec::new(),
+        Err(error) if args.take_over || error.kind() == io::ErrorKind::PermissionDenied => {
+            errors.push(format!(
+                "cannot look for the project's volumes in the local Docker: {error}. Repair that, or add --start-empty"
+            ));
+            Vec::new()
+        }
+        Err(error) => {
+            local::warn(&format!(
+                "new volumes start empty, even if Compose has left data on this machine: {error}"
+            ));
+            Vec::new()
+        }
+    };
     let can_ask = io::stdin().is_terminal() && io::stderr().is_terminal();
     let mut taken = Vec::new();
     for (name, source) in wanted {
         let offer = format!("the local Docker has the volume {source}");
         match existing.get(name) {
             None if name.starts_with('/') => {}
-            None if !left.contains(source) && translation.storage.external.contains(name) => {
-                local::warn(&format!(
-                    "the external volume {source} starts empty: neither the cluster nor the local Docker has it"
+            None if !left.contains(source)
+                && translation.storage.external.contains(name)
+                && !args.start_empty =>
+            {
+                errors.push(format!(
+                    "neither the cluster nor the local Docker has the external volume {source}: check its name, or create it \
+                     with --start-empty"
                 ));
             }
             _ if !left.contains(source) => {}

@@ -65,7 +65,7 @@ pub(super) static ROUTES: &[Route] = &[
     Route::new(Volumes, "/v1/volumes/{taskId}/sync", OF_TASK, &[
         change("POST", LeaderBarrier, Transfer, &[], "Brings local edits into a shared volume, in the binary format of `clusterctl`.",
             |call| Box::pin(shared_volumes::sync(call.api, call.request, call.id))).takes_bytes().sends("application/octet-stream")
-            .query(&[Field("step", Text, "`record` returns what the last edit has noted, `compare` hashes files, and `edit` changes them.")]),
+            .query(&[Field("step", Text, "`record` returns what the last edit has noted, `compare` hashes files, `edit` changes them, and `replace` also sets the old ones aside.")]),
     ]),
     Route::new(Volumes, "/v1/volumes/{taskId}", OF_TASK, &[
         read(LeaderBarrier, Measured, "Shows the volumes of an instance.",

@@ -7,8 +7,6 @@ use std::process::{Command, Stdio};
 use serde::Deserialize;
 use transfer::TransferBody;
 
-use crate::verbs::compose::local;
-
 /// A mount of a running container.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -30,14 +28,16 @@ async fn docker(args: &[&str], input: Stdio) -> io::Result<String> {
 }
 
 /// Lists the volumes; none on a machine without Docker.
-pub async fn volumes() -> Vec<String> {
-    let listed = docker(&["volume", "ls", "--quiet"], Stdio::null()).await;
-    if let Some(error) = listed.as_ref().err().filter(|error| error.kind() != ErrorKind::NotFound) {
-        local::warn(&format!(
-            "new volumes start empty, even if Compose has left data on this machine: {error}"
-        ));
+pub async fn volumes() -> io::Result<Vec<String>> {
+    match docker(&["volume", "ls", "--quiet"], Stdio::null()).await {
+        Ok(listed) => Ok(listed.lines().map(str::to_owned).collect()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        // Docker's exit code is the same for an Engine that is off, and for one that only `sudo` reaches.
+        Err(error) if error.to_string().contains("permission denied") => {
+            Err(io::Error::new(ErrorKind::PermissionDenied, error))
+        }
+        Err(error) => Err(error),
     }
-    listed.unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
 /// Docker Desktop reports a folder of a Mac below `/host_mnt`.

@@ -20,14 +20,16 @@ use compose::translate::definition::SharedMount;
 use compose::translate::{KeptFolder, LocalPath, Translation};
 use transfer::TransferBody;
 
+use super::databases;
 use super::docker::{self, DockerData};
 use super::merge::{Checkout, GitStatus, LocalFile, Merge, Side, SyncRecord};
 use crate::args::DataArgs;
+use crate::host::shell::quote;
 use crate::lookups::cluster::path_of;
 
 /// File times are coarse, so a file that has changed this recently may change again without getting another time.
 const SETTLE_SECONDS: i64 = 2;
-const CONFLICTS_SHOWN_MAX: usize = 10;
+const FILES_SHOWN_MAX: usize = 5;
 
 /// What `up` does about one folder.
 pub struct FolderUpdate {
@@ -36,6 +38,8 @@ pub struct FolderUpdate {
     volume: Option<VolumeInfo>,
     local: Checkout,
     is_readable: bool,
+    /// The files that git tracks and the user may not read, and their directories.
+    unreadable_sources: Vec<PathBuf>,
     /// The record as the volume has it.
     stored: Vec<u8>,
     record: SyncRecord,
@@ -70,6 +74,7 @@ impl FolderUpdate {
             volume: volume.cloned(),
             local: Checkout::default(),
             is_readable: true,
+            unreadable_sources: Vec::new(),
             // Without a record nothing is deleted, and each difference is a conflict.
             record: edits::decode(stored.as_slice()).unwrap_or_default(),
             stored,
@@ -85,15 +90,25 @@ impl FolderUpdate {
         };
         let Some(volume) = volume.filter(|_| !(update.stored.is_empty() && seed.is_some_and(is_seed))) else {
             update.record = SyncRecord::of_copy(&update.local);
+            // Docker reads them for the first copy.
+            update.unreadable_sources.clear();
             return Ok(update);
         };
         let chosen = |path: &Path| choice(args, &folder.path.join(path));
-        let paths = update.record.edited(&update.local, chosen);
+        update.unreadable_sources.retain(|path| chosen(path) != Some(Side::Cluster));
+        let Self { local, record, .. } = &mut update;
+        let edited = record.edited(local, chosen);
+        local.databases = databases::find(folder, &edited);
+        local.is_for_command = args.is_for_command && volume.shared_by.iter().all(Vec::is_empty);
+
+        let candidates = record.candidates(local, edited, chosen);
+        let logs = candidates.iter().flat_map(|path| record.logs_of(local, path));
+        let paths: Vec<OsString> = candidates.iter().cloned().chain(logs).collect();
         let question = edits::encode(&paths)?;
         let found: Vec<Fingerprint> =
             edits::decode(&*sync(master, volume, "compare", || question.clone().into()).await?)?;
         let remote = paths.into_iter().zip(found).collect();
-        update.merge = update.record.merge(&update.local, remote, chosen);
+        update.merge = record.merge(local, &candidates, &remote, chosen);
         Ok(update)
     }
 
@@ -102,8 +117,8 @@ impl FolderUpdate {
         let home = fs::metadata(&project.directory)?;
         let born = home.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         self.local.id = short_hash(&edits::encode(&(home.ino(), born, project.directory.as_os_str()))?);
-        let tracked = git_paths(&self.folder.path, "--cached");
-        let untracked = git_paths(&self.folder.path, "--others");
+        let tracked = git_paths(&self.folder.path, &["--cached", "--recurse-submodules"]);
+        let untracked = git_paths(&self.folder.path, &["--others", "--exclude-standard"]);
         self.local.is_in_git = tracked.is_some();
         self.local.committed_at = commit_time(&self.folder.path).unwrap_or(0);
         let mut open = vec![PathBuf::new()];
@@ -120,7 +135,15 @@ impl FolderUpdate {
                         self.local.files.insert(path.into(), file);
                         continue;
                     }
-                    Err(error) if error.kind() == ErrorKind::PermissionDenied => self.is_readable = false,
+                    Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                        self.is_readable = false;
+                        let sources = tracked
+                            .iter()
+                            .flatten()
+                            .filter(|it| it.starts_with(&path) && !is_placeholder(it));
+                        let is_file = self.folder.path.join(&path).is_file();
+                        self.unreadable_sources.extend(sources.filter(|it| is_file || **it != path).cloned());
+                    }
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     Err(error) => return Err(error).context(path.display().to_string()),
                 }
@@ -159,23 +182,94 @@ impl FolderUpdate {
         self.volume.is_none() && self.folder.found != LocalPath::Absent
     }
 
-    /// Returns why the folder cannot be sent.
-    pub async fn obstacles(&self, project: &Project, only_plans: bool) -> Option<String> {
-        let KeptFolder { path, shown, only, .. } = &self.folder;
-        let Merge { edits, conflicts } = &self.merge;
+    /// Returns the paths of files in the folder, as the project writes them.
+    fn listed(&self, files: &[impl AsRef<Path>]) -> String {
+        let KeptFolder { shown, only, .. } = &self.folder;
+        if only.is_some() {
+            return shown.clone();
+        }
+        let first =
+            files.iter().take(FILES_SHOWN_MAX).map(|file| Path::new(shown).join(file).display().to_string());
+        let more = if files.len() > FILES_SHOWN_MAX { " and more" } else { "" };
+        Vec::from_iter(first).join(", ") + more
+    }
+
+    /// Returns the options that choose a side for these files. Many are named by the directory that has them all.
+    fn options(&self, option: &str, files: &[impl AsRef<Path>]) -> String {
+        let mut named: Vec<&Path> = files.iter().map(AsRef::as_ref).collect();
+        if named.len() > FILES_SHOWN_MAX {
+            let common = named[0].ancestors().find(|outer| named.iter().all(|file| file.starts_with(outer)));
+            named = Vec::from_iter(common);
+        }
+        let here = std::env::current_dir().unwrap_or_default();
+        let options = named.into_iter().map(|file| {
+            let whole = self.folder.path.join(file);
+            let path =
+                whole.strip_prefix(&here).map_or_else(|_| whole.clone(), |inner| Path::new(".").join(inner));
+            format!("{option} {}", quote(&path.to_string_lossy()))
+        });
+        Vec::from_iter(options).join(" ")
+    }
+
+    /// Returns the decisions that the user has to make before the folder can be sent.
+    fn open_choices(&self) -> Vec<String> {
+        let Merge { conflicts, undecided, database_parts, .. } = &self.merge;
+        let choose = |files: &[PathBuf]| {
+            format!(
+                "`{}` leaves the cluster's version, and `{}` sends yours and sets aside what tasks have written",
+                self.options("--keep-cluster", files),
+                self.options("--keep-local", files)
+            )
+        };
+        let mut errors = Vec::new();
         if !conflicts.is_empty() {
-            let files = conflicts.iter().take(CONFLICTS_SHOWN_MAX).map(|file| {
-                only.as_ref()
-                    .map_or_else(|| Path::new(shown).join(file).display().to_string(), |_| shown.clone())
-            });
-            let more = if conflicts.len() > CONFLICTS_SHOWN_MAX { " and more" } else { "" };
-            return Some(format!(
-                "both this folder and the cluster have changed {}{more}. Choose with --keep-local PATH or --keep-cluster PATH, for a \
-                 file or a folder; for an outdated copy of a database, `--keep-cluster {}`",
-                Vec::from_iter(files).join(", "),
-                crate::host::shell::quote(&shown.to_string())
+            errors.push(format!(
+                "you have changed {}, and the cluster's version may have changed too: {}",
+                self.listed(conflicts),
+                choose(conflicts)
             ));
         }
+        if !undecided.is_empty() {
+            errors.push(format!(
+                "you have changed {}, which git does not track: {}. To decide for good, use `git add` or .gitignore, or mount \
+                 sources with `:ro`",
+                self.listed(undecided),
+                choose(undecided)
+            ));
+        }
+        if !database_parts.is_empty() {
+            errors.push(format!(
+                "single files cannot replace those of the database in {}: `clusterctl volumes restore {} FILE` replaces all of it \
+                 with a tar archive whose top directory is {}",
+                self.folder.shown,
+                self.volume.as_ref().map_or(&self.name, |volume| &volume.owner),
+                self.name
+            ));
+        }
+        if !self.unreadable_sources.is_empty() {
+            errors.push(format!(
+                "git tracks {}, which you may not read: `{}` leaves the cluster's version",
+                self.listed(&self.unreadable_sources),
+                self.options("--keep-cluster", &self.unreadable_sources)
+            ));
+        }
+        errors
+    }
+
+    /// Returns why the folder cannot be sent.
+    pub async fn obstacles(&self, project: &Project, only_plans: bool) -> Vec<String> {
+        let choices = self.open_choices();
+        if choices.is_empty() {
+            Vec::from_iter(self.local_writer(project, only_plans).await)
+        } else {
+            choices
+        }
+    }
+
+    /// Returns an error if a local container can write to data that is to be sent.
+    async fn local_writer(&self, project: &Project, only_plans: bool) -> Option<String> {
+        let KeptFolder { path, shown, only, .. } = &self.folder;
+        let edits = &self.merge.edits;
         let sends_data = self.is_first_copy()
             || edits.iter().any(|edit| self.local.file(&edit.path).git != GitStatus::Tracked);
         let real = path
@@ -192,12 +286,17 @@ impl FolderUpdate {
         docker::writer_of(shown, overlaps).await
     }
 
-    /// Says if edits may be left out.
-    pub fn note_unreadable(&self) {
-        if !self.is_readable && !self.is_first_copy() {
+    /// Says which local edits the cluster does not get.
+    pub fn note_unsent(&self, args: &DataArgs) {
+        let mut unsent = self.record.unsent(&self.local);
+        unsent.retain(|path| {
+            choice(args, &self.folder.path.join(path)).is_none() && databases::database_of_log(path).is_none()
+        });
+        if !unsent.is_empty() && !self.local.is_for_command {
             super::note(&format!(
-                "edits of the files in {} that you may not read are not sent",
-                self.folder.shown
+                "your version of {} stays local, since git does not track it. `{}` sends it, and so does a mount with `:ro`",
+                self.listed(&unsent),
+                self.options("--keep-local", &unsent)
             ));
         }
     }
@@ -243,6 +342,7 @@ impl FolderUpdate {
                 super::fill(master, translation, name, || data.archive()).await?
             }
         };
+        let replaces_writes = self.merge.replaces_writes;
         let list = EditList { edits: self.merge.edits, based_on: short_hash(&self.stored), record };
         if self.local.files.is_empty() {
             // Not even the folder itself can be read.
@@ -253,10 +353,21 @@ impl FolderUpdate {
             let source = folder.path.clone();
             TransferBody::written_by(move |out| list.write(&source, out))
         };
-        let sent = sync(master, &volume, "edit", body).await;
-        sent.map(drop)
-            .with_context(|| format!("cannot send the edits of {}, so nothing was deployed", folder.shown))
+        let step = if replaces_writes { "replace" } else { "edit" };
+        let sent = sync(master, &volume, step, body).await;
+        sent.with_context(|| format!("cannot send the edits of {}, so nothing was deployed", folder.shown))?;
+        if replaces_writes {
+            super::note(&format!(
+                "what tasks had written to the replaced files of {} is set aside: `clusterctl volumes copies` lists it",
+                folder.shown
+            ));
+        }
+        Ok(())
     }
+}
+
+fn is_placeholder(path: &Path) -> bool {
+    crate::verbs::compose::local::PLACEHOLDERS.iter().any(|name| path.ends_with(name))
 }
 
 /// Inner volumes are left out, and so are the placeholders of an empty folder, beside which databases refuse to start.
@@ -288,9 +399,8 @@ fn commit_time(folder: &Path) -> Option<u64> {
 }
 
 /// Returns the files that git lists, with their directories; `None` outside of a repository.
-fn git_paths(folder: &Path, kind: &str) -> Option<BTreeSet<PathBuf>> {
-    let listed =
-        Command::new("git").current_dir(folder).args(["ls-files", "-z", "--exclude-standard", kind]).output();
+fn git_paths(folder: &Path, options: &[&str]) -> Option<BTreeSet<PathBuf>> {
+    let listed = Command::new("git").current_dir(folder).args(["ls-files", "-z"]).args(options).output();
     let listed = listed.ok().filter(|listed| listed.status.success())?.stdout;
     let files = listed.split(|byte| *byte == 0).map(|path| Path::new(OsStr::from_bytes(path)));
     Some(files.flat_map(Path::ancestors).map(Path::to_owned).collect())
