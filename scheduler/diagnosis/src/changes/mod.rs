@@ -6,5 +6,6 @@ pub mod data_warnings;
 pub mod deployment_conflicts;
 pub mod machine_reboot;
 pub mod machine_removal;
+pub mod migrations;
 pub mod recovery_steps;
 pub mod removal_warnings;
