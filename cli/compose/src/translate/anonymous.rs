@@ -50,6 +50,7 @@ pub struct AnonymousMounts {
     /// The services of `volumes_from`, and whether it may only read their volumes.
     lenders: Vec<(String, bool)>,
     starts_first: bool,
+    stops_first_as_worker: bool,
     is_global: bool,
     pub(super) protection: super::mirrors::Protection,
 }
@@ -78,6 +79,7 @@ pub(super) fn read(project: &Project, draft: &mut AppDraft<'_>) -> AnonymousMoun
     let lender =
         |text: String| (text.split(':').next().unwrap_or_default().to_owned(), text.ends_with(":ro"));
     AnonymousMounts {
+        stops_first_as_worker: draft.stops_first_as_worker,
         listed,
         covered: targets_of(&draft.app),
         lenders: draft.service.get("volumes_from").texts().into_iter().map(lender).collect(),
@@ -139,6 +141,10 @@ impl Translation {
                     let share = &mut app.upgrade_strategy.minimum_health_capacity;
                     // An indexed app stops one task at a time, whatever this says.
                     *share = share.filter(|share| app.indexed || *share < 1.0).or(Some(0.0));
+                }
+                if app.indexed && own.stops_first_as_worker {
+                    // It stops first anyway, and a database must not restart because another service comes to depend on it.
+                    app.upgrade_strategy.minimum_health_capacity = Some(1.0);
                 }
                 if app.indexed && own.starts_first {
                     warnings.push(format!("services.{service}: a task stops before its successor starts, which takes over {first}"));

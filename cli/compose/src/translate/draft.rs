@@ -12,6 +12,8 @@ pub(super) struct AppDraft<'a> {
     pub app: AppDefinition,
     /// Whether it writes to storage that outlives its tasks, which two of them may not be able to share.
     pub writes_data: bool,
+    /// Whether an update stops it first only because it is a single container that gets no connections.
+    pub stops_first_as_worker: bool,
 }
 
 impl AppDraft<'_> {

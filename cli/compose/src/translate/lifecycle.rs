@@ -30,6 +30,9 @@ const CLUSTER_KEYS: [&str; 6] = [
     "x-ports",
 ];
 
+/// The beginnings of the labels by which a proxy sends requests to a service.
+const PROXY_LABELS: [&str; 3] = ["traefik.", "HAPROXY_", "caddy"];
+
 pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft<'_>]) {
     let mut awaited = BTreeSet::new();
     for draft in drafts.iter_mut() {
@@ -57,6 +60,7 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
         draft.app.dependency_conditions = Some(conditions);
     }
     let restarts_by_default = is_for_cluster(project, root, drafts);
+    let needed = BTreeSet::from_iter(drafts.iter().flat_map(|draft| draft.app.dependencies.clone()));
     let mut staying_down = Vec::new();
     for draft in drafts {
         let is_awaited = |condition: &str| awaited.contains(&(draft.name.clone(), condition.to_owned()));
@@ -74,7 +78,7 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
             staying_down.push(draft.name.clone());
         }
         draft.app.restart_in_place = true;
-        read_update(draft);
+        read_update(draft, needed.contains(&draft.app.id));
         draft.app.task_kill_grace_period_seconds =
             Some(draft.service.get("stop_grace_period").seconds().unwrap_or(STOP_SECONDS));
     }
@@ -179,12 +183,30 @@ fn read_restart(draft: &mut AppDraft<'_>, must_complete: bool) {
     (draft.app.run_to_completion, draft.app.keep_exited) = (must_complete, !must_complete);
 }
 
-fn read_update(draft: &mut AppDraft<'_>) {
+/// Whether a service is one container that gets no connections, as far as the file shows. Two of them at once would gain nothing,
+/// and a scheduler such as Celery beat would fire twice.
+fn is_lone_worker(draft: &AppDraft<'_>, is_needed: bool) -> bool {
+    let app = &draft.app;
+    let is_single = app.instances.unwrap_or(1) == 1 && app.autoscale.is_none();
+    let has_port = app.container.port_mappings.as_ref().is_some_and(|ports| !ports.is_empty());
+    let is_for_proxy = |(key, value): (&String, &String)| {
+        PROXY_LABELS.iter().any(|prefix| key.starts_with(prefix)) && value != "false"
+    };
+    let is_routed = !app.routes.is_empty() || app.labels.iter().any(is_for_proxy);
+    is_single && !has_port && !is_routed && !is_needed
+}
+
+/// `is_needed`: another service depends on it.
+fn read_update(draft: &mut AppDraft<'_>, is_needed: bool) {
     let deploy = draft.service.get("deploy");
     let update = deploy.get("update_config");
-    let stops_first = match update.get("order").text() {
+    let cannot_overlap =
+        draft.writes_data || !draft.has_network() || draft.is_global() || draft.app.run_to_completion;
+    let order = update.get("order").text();
+    draft.stops_first_as_worker = order.is_none() && !cannot_overlap && is_lone_worker(draft, is_needed);
+    let stops_first = match order {
         Some(order) => order == "stop-first",
-        None => draft.writes_data || !draft.has_network() || draft.is_global() || draft.app.run_to_completion,
+        None => cannot_overlap || draft.stops_first_as_worker,
     };
     let replicas = f64::from(draft.app.instances.unwrap_or(1).max(1));
     let share = match update.get("parallelism").count() {

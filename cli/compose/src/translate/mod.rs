@@ -133,7 +133,7 @@ pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<T
     }
     // A declaration matters only to the services that use it.
     ["name", "volumes", "secrets", "configs", "networks"].iter().for_each(|key| root.get(key).accept());
-    extensions::warn_of_near_misses(project, &root);
+    extensions::reject_near_misses(project, &root);
     mirrors::reject_on_volumes(project, &root);
     let of_project = mirrors::read(&root, mirrors::Protection::default());
     for draft in &mut drafts {
@@ -161,7 +161,7 @@ fn begin_drafts<'a>(project: &Project, root: &Setting<'a>) -> Vec<AppDraft<'a>> 
         let labels =
             [(PROJECT_LABEL.into(), project.name.clone()), (SERVICE_LABEL.into(), name.clone())].into();
         let app = AppDefinition { id, labels, plain_env: true, ..AppDefinition::default() };
-        AppDraft { name, service, app, writes_data: false }
+        AppDraft { name, service, app, writes_data: false, stops_first_as_worker: false }
     };
     let drafts: Vec<_> = root.get("services").entries().into_iter().map(begin).collect();
     if drafts.is_empty() {

@@ -55,7 +55,7 @@ fn a_service_has_the_defaults_of_compose() {
         (&app["restart"], &app["taskKillGracePeriodSeconds"]),
         (&json!({"policy": "NEVER"}), &json!(10))
     );
-    assert_eq!((capacities(&app), parameters(&app)), ([1.0, 1.0], vec!["cpu-shares=1024".to_owned()]));
+    assert_eq!((capacities(&app), parameters(&app)), ([0.0, 0.0], vec!["cpu-shares=1024".to_owned()]));
     assert!(
         warnings.ends_with("services without `restart` stay down after a crash: web")
             && warnings.lines().count() == 1
@@ -162,7 +162,7 @@ fn writable_folders_are_kept_whatever_their_names_and_others_are_copied() {
     for keys in [
         "volumes: ['./site:/a'], x-persistent: false",
         "volumes: [{type: bind, source: ./site, target: /a, x-persistent: false}]",
-        "volumes: ['./site:/a'], deploy: {mode: global}",
+        "volumes: ['./site:/a:ro'], deploy: {mode: global}",
     ] {
         let (app, _) = web(keys);
         assert!(app["sharedVolumes"].is_null() && app["files"][0]["target"] == "/a", "{keys}");
@@ -399,18 +399,61 @@ fn labels_are_left_to_the_traefik_of_a_project_however_that_is_configured() {
 }
 
 #[test]
-fn a_near_miss_of_a_key_that_protects_data_causes_a_warning() {
+fn a_single_replica_that_gets_no_connections_stops_first() {
+    let (stops_first, starts_first) = ([0.0, 0.0], [1.0, 1.0]);
     for (keys, expected) in [
-        ("x-mirrors: true", "compose.yaml:2: services.web.x-mirrors is ignored; did you mean x-mirror?"),
+        ("restart: always", stops_first),
+        ("healthcheck: {test: 'true'}, labels: [traefik.enable=false]", stops_first),
+        ("scale: 2", starts_first),
+        ("expose: [80]", starts_first),
+        ("ports: ['80:80']", starts_first),
+        ("labels: [traefik.enable=true]", starts_first),
+        ("deploy: {update_config: {order: start-first}}", starts_first),
+    ] {
+        assert_eq!(capacities(&web(keys).0), expected, "{keys}");
+    }
+    for key in ["depends_on", "links"] {
+        let project =
+            translated(&format!("services: {{api: {{image: a}}, proxy: {{image: b, {key}: [api]}}}}"));
+        assert_eq!(capacities(&json!(project.apps["api"])), starts_first, "{key}");
+    }
+}
+
+#[test]
+fn a_service_on_several_machines_gets_copies_of_a_writable_folder_only_on_request() {
+    let text = "services: {web: {image: a, x-autoscale: {min: 1, max: 2}, volumes: ['./site:/site']}}";
+    assert!(
+        in_cluster(text, true, &[])
+            .unwrap_err()
+            .to_string()
+            .contains("cannot share what is written to ./site")
+    );
+    assert_eq!(translated(&format!("x-persistent: false\n{text}")).apps["web"].files.len(), 1);
+}
+
+#[test]
+fn a_near_miss_of_a_key_that_protects_data_is_rejected() {
+    for (keys, expected) in [
+        (
+            "x-mirrors: true",
+            "compose.yaml:2: services.web.x-mirrors would be ignored; did you mean x-mirror?",
+        ),
         ("x-backup_dump: a", "did you mean x-backup-dump?"),
         ("x-Fail-Over: true", "did you mean x-failover?"),
         ("volumes: [{type: volume, target: /a, x-persistant: true}]", "did you mean x-persistent?"),
         ("deploy: {x-mirror: true}", "it belongs to a service"),
-        ("x-routes: [{host: a, port: 80, comment: b}]", "comment is ignored"),
     ] {
-        let (app, warnings) = web(keys);
-        assert!(warnings.contains(expected) && app["routes"][0]["comment"].is_null(), "{warnings}");
+        let text = format!("services:\n  web: {{image: nginx, {keys}}}\n");
+        let errors = in_cluster(&text, true, &[]).unwrap_err().to_string();
+        assert!(errors.contains(expected), "{errors}");
     }
+    assert!(in_cluster("x-mirrors: true\nservices: {web: {image: a}}", true, &[]).is_err());
+    translated(
+        "x-scheduler: &s {restart: always}\nx-schedule: &t '@daily'\nservices: {a: {<<: *s, image: a}, b: {image: a, x-schedule: *t}}",
+    );
+
+    let (app, warnings) = web("x-routes: [{host: a, port: 80, comment: b}]");
+    assert!(warnings.contains("comment is ignored") && app["routes"][0]["comment"].is_null(), "{warnings}");
     assert_eq!(web("restart: always, x-mirror: true, x-monitor: a, x-backend: b").1, "");
 }
 

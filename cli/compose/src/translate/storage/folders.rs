@@ -156,8 +156,9 @@ impl StoragePlan<'_> {
                 && mount.is_persistent.is_none()
                 && (is_written || !mount.is_read_only)
             {
-                setting.warn(format!(
-                    "gives each task its own copy of {shown}, since the service needs several machines"
+                return setting.refuse(&format!(
+                    "the service needs several machines, so its tasks cannot share what is written to {shown}. Add `:ro` to all \
+                     mounts of it, or `x-persistent: false` for a copy in each task"
                 ));
             }
             if matches!(found, LocalPath::File(_)) && !mount.is_read_only && mount.is_persistent.is_none() {
