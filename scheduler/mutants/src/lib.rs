@@ -175,6 +175,8 @@ pub enum Mutant {
     HalfRelease,
     /// Old tasks get the secret of a release that has not replaced them.
     LeakSecret,
+    /// The volumes of a removed group do not remember its repository.
+    ForgetRepository,
     /// A protected group refuses nothing.
     IgnoreProtection,
     /// A scheduled start that is proposed twice happens twice.

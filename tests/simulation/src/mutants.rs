@@ -120,6 +120,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::PartialRelease), 10),
     (SimMutant::Master(MasterMutant::HalfRelease), 10),
     (SimMutant::Master(MasterMutant::LeakSecret), 10),
+    (SimMutant::Master(MasterMutant::ForgetRepository), 60),
     (SimMutant::Master(MasterMutant::IgnoreProtection), 10),
     (SimMutant::Master(MasterMutant::RepeatScheduled), 10),
     (SimMutant::Master(MasterMutant::ForgetForcedStop), 60),
@@ -170,6 +171,7 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | PartialRelease
                 | HalfRelease
                 | LeakSecret
+                | ForgetRepository
                 | IgnoreProtection
                 | RepeatScheduled
                 | ExpireExisting

@@ -21,13 +21,37 @@ pub fn has_changed_since(directory: &Path, commit: &str) -> bool {
     git.current_dir(directory).output().is_ok_and(|output| output.status.code() == Some(1))
 }
 
+/// Returns what a command of Git prints; `None` if it fails.
+fn answer(directory: &Path, args: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(args).current_dir(directory).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// Returns the commits with which the history begins, the oldest first; none for a shallow clone.
+pub fn root_commits(directory: &Path) -> Vec<String> {
+    if answer(directory, &["rev-parse", "--is-shallow-repository"]).as_deref() != Some("false") {
+        return Vec::new();
+    }
+    let roots = answer(directory, &["rev-list", "--max-parents=0", "--reverse", "HEAD", "--"]);
+    roots.unwrap_or_default().lines().map(str::to_owned).collect()
+}
+
+/// Returns the addresses of the remotes.
+pub fn remote_urls(directory: &Path) -> Vec<String> {
+    let settings =
+        answer(directory, &["config", "--local", "--get-regexp", r"^remote\..*\.url$"]).unwrap_or_default();
+    settings.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned())).collect()
+}
+
+/// Whether the repository has a commit, on any branch or none.
+pub fn has_commit(directory: &Path, commit: &str) -> bool {
+    answer(directory, &["cat-file", "-e", "--end-of-options", commit]).is_some()
+}
+
 /// Whether a commit has work that the checkout lacks, as after a forgotten `git pull`. One that its author has amended or rebased
 /// has not, and of a shallow clone Git cannot tell.
 pub fn is_behind(directory: &Path, commit: &str) -> bool {
-    let ask = |args: &[&str]| {
-        let output = Command::new("git").args(args).current_dir(directory).output().ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
+    let ask = |args: &[&str]| answer(directory, args);
     let is_hash = !commit.is_empty() && commit.bytes().all(|byte| byte.is_ascii_hexdigit());
     if !is_hash || ask(&["rev-parse", "--is-shallow-repository"]).as_deref() != Some("false") {
         return false;

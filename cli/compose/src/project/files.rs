@@ -246,8 +246,8 @@ impl<'a> ProjectReader<'a> {
         }
     }
 
-    /// Returns the name of the project, and makes it a variable.
-    pub fn name(&mut self, documents: &[ComposeItem]) -> ComposeResult<String> {
+    /// Returns the name that the user has chosen for the project; it is empty if there is none.
+    pub fn chosen_name(&mut self, documents: &[ComposeItem]) -> ComposeResult<String> {
         let mut name = self.given_name()?.unwrap_or_default();
         if name.is_empty()
             && let Some(written) = documents.iter().rev().find_map(|document| document.get("name"))
@@ -256,9 +256,16 @@ impl<'a> ProjectReader<'a> {
             name =
                 normalized_name(&self.tally.interpolate(text, &[&self.scopes[0].variables], &written.at)?);
         }
+        Ok(name)
+    }
+
+    /// Returns the name of the project, and makes it a variable.
+    pub fn name(&mut self, documents: &[ComposeItem]) -> ComposeResult<String> {
+        let mut name = self.chosen_name(documents)?;
         if name.is_empty() {
-            name =
-                normalized_name(&self.scopes[0].directory.file_name().unwrap_or_default().to_string_lossy());
+            let directory = &self.scopes[0].directory;
+            let own = directory.file_name().unwrap_or_default().to_string_lossy();
+            name = normalized_name(self.options.linked_names.get(directory).map_or(&*own, String::as_str));
         }
         if name.is_empty() {
             return Err(ComposeError("the directory gives the project no name: name it with -p".to_owned()));
@@ -441,7 +448,8 @@ fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory)
 }
 
-fn normalized_name(name: &str) -> String {
+/// Returns the name that a project gets from a text, such as the name of its directory.
+pub fn normalized_name(name: &str) -> String {
     let mut name = name.to_lowercase();
     name.retain(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');
     name.trim_start_matches(['_', '-']).to_owned()

@@ -36,6 +36,7 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
+pub use files::normalized_name;
 pub use options::Options;
 
 /// A project with all its files merged and every short form written out.
@@ -148,6 +149,21 @@ pub fn project_name(options: &Options) -> Result<String, ComposeError> {
     }
     let documents = documents(&mut reader, &files)?;
     reader.name(&documents)
+}
+
+/// Returns the directory of a project if that gives it its name. It needs no valid project.
+pub fn naming_directory(options: &Options) -> Result<Option<PathBuf>, ComposeError> {
+    let options = with_absolute_directory(options)?;
+    let mut reader = ProjectReader::new(&options, &read_file, EXPANDED_BYTES_MAX);
+    let files = reader.discover()?;
+    if reader.given_name()?.is_some() {
+        return Ok(None);
+    }
+    let documents = documents(&mut reader, &files)?;
+    if !reader.chosen_name(&documents)?.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(reader.scopes[0].directory.clone()))
 }
 
 /// An env file, as `compose env import` reads it.

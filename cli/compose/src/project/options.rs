@@ -8,6 +8,8 @@ use std::path::PathBuf;
 pub struct Options {
     /// The working directory.
     pub directory: PathBuf,
+    /// The names of the symbolic links through which the shell has reached that directory, by the directories that they lead to.
+    pub linked_names: BTreeMap<PathBuf, String>,
     /// `-f`. The file `-` is standard input.
     pub files: Vec<PathBuf>,
     /// `-p`.

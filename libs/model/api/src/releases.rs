@@ -26,6 +26,8 @@ described_objects! {
         pub starts_services: bool,
         /// What the last release from a client had as its parameter `notices`.
         pub notices: String,
+        /// The last value of the parameter `repository`. The group's volumes keep it when the group is removed.
+        pub repository: String,
     }
 
     /// Who has made a release, from what, and why.

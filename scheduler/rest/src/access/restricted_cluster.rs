@@ -82,6 +82,11 @@ impl RestrictedCluster {
         {
             release.note.notices.clear();
         }
+        if let Some(release) = &mut release
+            && level < state::FeatureLevel::LEVEL_20
+        {
+            release.note.repository.clear();
+        }
         Ok(release)
     }
 

@@ -23,6 +23,7 @@ pub(crate) fn release_of(query: &QueryParams) -> Result<Option<ReleaseRequest>, 
         is_dirty,
         message: text("release")?,
         notices: text("notices")?,
+        repository: text("repository")?,
         ..ReleaseNote::default()
     };
     Ok(Some(ReleaseRequest { note, lifetime }))

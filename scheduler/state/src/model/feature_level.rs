@@ -185,6 +185,11 @@ impl Command {
             | Command::MarkAgentLost { .. }
             | Command::ForgetAgent { .. }
             | Command::Report { .. } => FeatureLevel::ONE_MASTER,
+            Command::Group(GroupCommand::Deploy(change))
+                if change.release.as_ref().is_some_and(|release| !release.note.repository.is_empty()) =>
+            {
+                FeatureLevel::LEVEL_20
+            }
             Command::RegisterAgent { info, .. } if info.outside.is_name_unknown => FeatureLevel::LEVEL_19,
             Command::Job(JobCommand::Create { job } | JobCommand::Update { job, .. })
             | Command::ChangeJob { change: JobCommand::Update { job, .. }, .. }

@@ -67,6 +67,7 @@ pub fn release_list(state: &State, group: &GroupId, now: Timestamp) -> ReleaseLi
         protected: state.protected_group(group.as_str()).map(ToString::to_string),
         takes_releases: state.feature_level().since_0_6(),
         starts_services: true,
+        repository: state.repository_of(group).to_owned(),
         notices: last_from_client.map(|release| release.note.notices.clone()).unwrap_or_default(),
     }
 }

@@ -104,7 +104,11 @@ impl Shop {
 
 impl World<'_> {
     fn change_shop(&mut self, deploy: Deploy, request: GroupRequest) -> Checked {
-        let (address, release) = (GroupId::parse(GROUP).expect("a path"), Some(ReleaseRequest::default()));
+        let mut release = ReleaseRequest::default();
+        if self.state().feature_level() >= state::FeatureLevel::LEVEL_20 {
+            release.note.repository = "root:shop".to_owned();
+        }
+        let (address, release) = (GroupId::parse(GROUP).expect("a path"), Some(release));
         let change =
             GroupDeploy { parts: Default::default(), deploy, request, address, if_match: None, release };
         self.run(by_person(change)).map(drop)
@@ -131,7 +135,15 @@ impl World<'_> {
     pub(super) fn take_down(&mut self) -> Checked {
         self.note("takes the shop down");
         let deploy = self.change(Vec::new());
-        self.change_shop(deploy, GroupRequest::Remove { group: GroupId::parse(GROUP).expect("a path") })
+        let (before, group) = (self.state(), GroupId::parse(GROUP).expect("a path"));
+        self.change_shop(deploy, GroupRequest::Remove { group: group.clone() })?;
+
+        let after = self.state();
+        let has_volumes = after.volumes.keys().any(|key| key.shared_id().is_some() && key.is_in(&group));
+        let is_known = !before.repository_of(&group).is_empty();
+        require(!is_known || !has_volumes || !after.repository_of(&group).is_empty(), "I69", || {
+            "the volumes of the shop are left without its repository".to_owned()
+        })
     }
 
     pub(super) fn ask(&mut self, claim: &VolumeClaim, step: VolumeStep) -> Checked {

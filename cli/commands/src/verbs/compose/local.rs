@@ -1,9 +1,9 @@
 //! What `compose` does on this machine: it reads the project and looks at its files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use anyhow::{Context, anyhow};
@@ -26,8 +26,12 @@ pub fn options(args: ProjectArgs) -> anyhow::Result<Options> {
     let directory = env::current_dir().context("cannot find the working directory")?;
     let variables =
         env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    // An absolute path says by itself how its directory is called.
+    let is_absolute = project_directory.as_ref().or(files.first()).is_some_and(|path| path.is_absolute());
+    let linked_names = if is_absolute { BTreeMap::new() } else { linked_names(&directory) };
     Ok(Options {
         directory,
+        linked_names,
         files,
         project_name,
         profiles,
@@ -36,6 +40,24 @@ pub fn options(args: ProjectArgs) -> anyhow::Result<Options> {
         environment: variables.collect(),
         ..Options::default()
     })
+}
+
+/// Returns the names that `$PWD` has for the working directory and those around it. Compose names a project as the shell sees it.
+fn linked_names(directory: &Path) -> BTreeMap<PathBuf, String> {
+    let mut names = BTreeMap::new();
+    let in_shell = PathBuf::from(env::var_os("PWD").unwrap_or_default());
+    // A program that changes its directory leaves the variable as it is.
+    if !in_shell.is_absolute() || in_shell.canonicalize().ok().as_deref() != Some(directory) {
+        return names;
+    }
+    for path in in_shell.ancestors() {
+        if let (Ok(real), Some(name)) = (path.canonicalize(), path.file_name())
+            && directory.starts_with(&real)
+        {
+            names.entry(real).or_insert_with(|| name.to_string_lossy().into_owned());
+        }
+    }
+    names
 }
 
 /// Names a file, and the override file beside it.

@@ -14,7 +14,9 @@ mod network;
 mod notes;
 mod older_masters;
 mod one_off;
+mod project_name;
 mod releases;
+mod repository;
 mod secrets;
 mod services;
 mod up;
@@ -46,6 +48,20 @@ pub async fn run(
     verb: ComposeVerb,
 ) -> anyhow::Result<ExitCode> {
     let mut options = local::options(project)?;
+    match &verb {
+        ComposeVerb::Build(_)
+        | ComposeVerb::Config { .. }
+        | ComposeVerb::Convert
+        | ComposeVerb::Ls { .. }
+        | ComposeVerb::Version { .. } => {}
+        ComposeVerb::Images { .. }
+        | ComposeVerb::Logs(_)
+        | ComposeVerb::Port { .. }
+        | ComposeVerb::Ps(_)
+        | ComposeVerb::Top { .. }
+        | ComposeVerb::Versions => project_name::check(master, &options, false).await?,
+        _ => project_name::check(master, &options, true).await?,
+    }
     if matches!(&verb, ComposeVerb::Up(args) if !args.plan) {
         notes::recall(master, &options).await;
     }

@@ -10,6 +10,7 @@ use compose::translate::Translation;
 use serde_json::{Value, json};
 
 use super::deployed::{DeployedProject, id_of, service_of};
+use super::repository::Repository;
 use super::services::{self, Service};
 use super::up::QUERY;
 use super::{down, local, older_masters};
@@ -143,7 +144,9 @@ pub fn query(project: &Project, args: &UpArgs, last: &ReleaseList, unbuilt: &[(S
         }
     }
     let expires = args.expiry.expires.map(|expires| format!("&expires={expires}")).unwrap_or_default();
-    releases::query_of_commit(&args.release, commit) + &expires
+    releases::query_of_commit(&args.release, commit)
+        + &expires
+        + &Repository::around(&project.directory).parameter(last)
 }
 
 /// Warns, and asks at a terminal, before a checkout replaces newer work or repeats a release that the masters have rolled back.

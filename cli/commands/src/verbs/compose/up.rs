@@ -46,6 +46,7 @@ pub async fn deploy_file(
         "--wipe is not for Compose files: `clusterctl compose down --volumes` deletes their data"
     );
     let options = local::options(local::project_of_file(file))?;
+    super::project_name::check(master, &options, true).await?;
     if !change.plan {
         notes::recall(master, &options).await;
     }

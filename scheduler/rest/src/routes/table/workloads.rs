@@ -334,6 +334,7 @@ pub(super) static ROUTES: &[Route] = &[
             .takes::<api::ReleaseDocument>().returns::<api::DeploymentResult>().query(&[
                 Field("name", Text, "As for `PUT /v1/apply`."),
                 Field("prune", Flag, "As for `PUT /v1/apply`."),
+                Field("repository", Text, "Marks by which the client recognizes its Git repository. The list of releases returns them."),
                 Field("notices", Text, "Marks of the notes that the client has for its user. The list of releases returns them."),
                 FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, RELEASE, USER, COMMIT, DIRTY, EXPIRES,
             ]),

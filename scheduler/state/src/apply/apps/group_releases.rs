@@ -233,6 +233,7 @@ impl State {
             bytes: 3 * RELEASE_TEXT_BYTES_MAX
                 + note.notices.len()
                 + note.cause.len()
+                + note.repository.len()
                 + if apps.is_some() { bytes } else { 0 },
             jobs: if apps.is_some() { jobs } else { Vec::new() },
             apps,

@@ -121,6 +121,7 @@ impl ApplyContext<'_> {
                 None => {
                     self.state.groups.remove(&id);
                     if !id.is_root() {
+                        self.state.leave_repository_with_volumes(&id);
                         self.state.group_releases.remove(&id);
                     }
                     self.state.apply_sets.remove(id.as_str());

@@ -14,11 +14,12 @@ use serde::{Deserialize, Serialize};
 use spec::app::{App, StoredApp};
 use spec::job::Job;
 use spec::limits::RELEASE_TEXT_BYTES_MAX;
+use spec::task::volumes::VolumeKey;
 
 use super::definition_changes::{ChangeKind, compare};
 use crate::model::{
     AppEntry, Deploy, GroupDeploy, GroupRequest, ImageTag, Lifetime, PushedImage, PutApp, ReleaseParts,
-    State, VersionVerdict,
+    State, VersionVerdict, VolumeClaim,
 };
 
 /// For so long after an automatic rollback, somebody who asks for one probably means the release that it has taken back.
@@ -38,6 +39,8 @@ pub struct ReleaseNote {
     /// Of an automatic rollback: the app that is to blame, and why. Since level 19.
     pub failed_app: Option<AppId>,
     pub cause: String,
+    /// Marks by which a client tells its Git repository from others. Since level 20.
+    pub repository: String,
 }
 
 base::tagged_fields!(ReleaseNote {
@@ -48,6 +51,7 @@ base::tagged_fields!(ReleaseNote {
     5 notices = String::new();
     6 failed_app = None;
     7 cause = String::new();
+    8 repository = String::new();
 });
 
 /// Makes a change a release.
@@ -151,6 +155,35 @@ impl State {
     /// Returns the releases of a group, the oldest first.
     pub fn releases_of_group(&self, group: &GroupId) -> &[Arc<GroupRelease>] {
         self.group_releases.get(group).map_or(&[], |releases| releases)
+    }
+
+    /// Returns the marks of the repository from which a group was last deployed; empty if that is unknown.
+    pub fn repository_of(&self, group: &GroupId) -> &str {
+        let of_releases = self.releases_of_group(group).iter().rev().map(|release| &release.note.repository);
+        let of_volumes = self.shared_claims_in(group).map(|claim| &claim.copies.repository);
+        of_releases.chain(of_volumes).find(|marks| !marks.is_empty()).map_or("", String::as_str)
+    }
+
+    /// Has the shared volumes of a group remember its repository, since they outlast its releases.
+    pub(crate) fn leave_repository_with_volumes(&mut self, group: &GroupId) {
+        let marks = self.repository_of(group).to_owned();
+        if marks.is_empty() || mutants::is_enabled(mutants::Mutant::ForgetRepository) {
+            return;
+        }
+        for mut claim in Vec::from_iter(self.shared_claims_in(group).cloned()) {
+            Arc::make_mut(&mut claim).copies.repository.clone_from(&marks);
+            self.volumes.insert(claim.key(), claim);
+        }
+    }
+
+    fn shared_claims_in<'s>(
+        &'s self,
+        group: &GroupId,
+    ) -> impl Iterator<Item = &'s Arc<VolumeClaim>> + use<'s> {
+        let first = VolumeKey::first_of_shared(&format!("{group}/"));
+        let prefix = first.owner.clone();
+        let claims = self.volumes.range(first..).take_while(move |(key, _)| key.owner.starts_with(&prefix));
+        claims.map(|(_, claim)| claim)
     }
 
     /// Whether the masters have rolled a group back so lately that a person has to name the release to go back further.

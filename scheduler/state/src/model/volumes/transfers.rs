@@ -122,6 +122,8 @@ pub struct VolumeCopies {
     pub former: Vec<FormerCopy>,
     /// Whether a person has dealt with `failure`, so that it is no problem of the cluster.
     pub is_failure_dismissed: bool,
+    /// The [repository](crate::ReleaseNote::repository) that the group of a shared volume had when it was removed.
+    pub repository: String,
     /// The copy on another agent that follows the one in use.
     pub mirror: Mirror,
     /// Whether an app has left the shared volume with it in `backupExclude`. That holds while no app of its group mounts it.
@@ -149,6 +151,7 @@ base::tagged_fields!(VolumeCopies {
     11 left_with = BTreeSet::new();
     12 may_have_data = false;
     13 host_path = None;
+    14 repository = String::new();
 });
 base::serde_as_tagged_fields!(VolumeTransfer, VolumeCopies);
 
