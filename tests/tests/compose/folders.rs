@@ -8,16 +8,17 @@ use anyhow::Context;
 use gantry_tests::machines::SeparateMachines;
 use gantry_tests::{in_namespace, start_engine};
 use harness::{DevCluster, DevOptions, RestClient, docker, programs_dir, wait_until};
+use serde_json::json;
 
 use super::applications::FLASK;
 use super::{failing, reference, replaced_by, succeeding};
 
-const SERVICE: &str = "image: gantry-test/shell, command: sleep 1000, network_mode: none, stop_grace_period: 0s, \
+pub(super) const SERVICE: &str = "image: gantry-test/shell, command: sleep 1000, network_mode: none, stop_grace_period: 0s, \
                        deploy: {update_config: {monitor: 0s}}";
 
-struct Checkout<'a> {
-    cluster: &'a DevCluster,
-    directory: &'a Path,
+pub(super) struct Checkout<'a> {
+    pub cluster: &'a DevCluster,
+    pub directory: &'a Path,
 }
 
 impl Checkout<'_> {
@@ -32,37 +33,41 @@ impl Checkout<'_> {
         Ok(fs::write(self.directory.join("compose.yaml"), text)?)
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub fn command(&self, line: &str) -> Command {
         let mut command = self.cluster.clusterctl(&Vec::from_iter(line.split(' ')));
         command.current_dir(self.directory);
         command
     }
 
-    fn run(&self, line: &str) -> anyhow::Result<String> {
+    pub fn run(&self, line: &str) -> anyhow::Result<String> {
         succeeding(&mut self.command(line))
     }
 
-    fn refuses(&self, line: &str, reason: &str) -> anyhow::Result<()> {
+    pub fn refuses(&self, line: &str, reason: &str) -> anyhow::Result<()> {
         let refusal = failing(&mut self.command(line))?;
         anyhow::ensure!(refusal.contains(reason) && refusal.contains("nothing was changed"), "{refusal}");
         Ok(())
     }
 
-    fn here(&self, script: &str) -> anyhow::Result<String> {
-        succeeding(Command::new("sh").args(["-ec", script]).current_dir(self.directory))
+    pub fn here(&self, script: &str) -> anyhow::Result<String> {
+        let script = format!(
+            "commit() {{ git add -A; git -c user.name=a -c user.email=a@b commit -qm \"$1\"; }}; {script}"
+        );
+        succeeding(Command::new("sh").args(["-ec", &script]).current_dir(self.directory))
     }
 
-    fn there(&self, app: &str, script: &str) -> anyhow::Result<String> {
+    pub fn there(&self, app: &str, script: &str) -> anyhow::Result<String> {
         let text = succeeding(&mut self.cluster.clusterctl(&["exec", app, "--", "sh", "-ec", script]))?;
         Ok(Vec::from_iter(text.split_whitespace()).join(" "))
     }
 }
 
-fn with_checkout(test: impl FnOnce(Checkout<'_>) -> anyhow::Result<()>) -> anyhow::Result<()> {
+pub(super) fn with_checkout(test: impl FnOnce(Checkout<'_>) -> anyhow::Result<()>) -> anyhow::Result<()> {
     in_namespace(|scratch| {
         let _engine = start_engine(scratch)?;
-        let programs =
-            ["sh", "cat", "sleep", "stat"].into_iter().map(|name| docker::which(name).context(name));
+        let programs = ["sh", "cat", "sleep", "stat", "sqlite3"]
+            .into_iter()
+            .map(|name| docker::which(name).context(name));
         docker::create_image_of_programs(
             "gantry-test/shell",
             &programs.collect::<anyhow::Result<Vec<_>>>()?,
@@ -80,6 +85,7 @@ fn a_folder_keeps_the_writes_of_tasks_and_gets_local_edits() -> anyhow::Result<(
         let app = ("app", "./etc/app:/c");
         shop.declare(&[app], "")?;
         shop.here("mkdir -p etc/app/sub; cd etc/app; for f in a b c sub/s; do echo old >$f; done; chown -R 33 .; chmod 750 .; touch -d @9 a")?;
+        shop.here("git init -q; commit first")?;
         assert!(shop.run("compose up")?.contains("app (./etc/app)"));
         assert_eq!(
             shop.there("/shop/app", "stat -c '%u %a' /c; stat -c %Y /c/a; echo task >/c/a")?,
@@ -88,7 +94,9 @@ fn a_folder_keeps_the_writes_of_tasks_and_gets_local_edits() -> anyhow::Result<(
 
         let files = || shop.there("/shop/app", "cat /c/?");
         shop.here("cd etc/app; echo mine >a; echo edit >b; rm c; echo new >d")?;
-        shop.refuses("compose up", "./etc/app/a")?;
+        shop.refuses("compose up", "./etc/app/d, which git does not track")?;
+        shop.here("commit second")?;
+        shop.refuses("compose up", "--keep-cluster ./etc/app/a")?;
         assert_eq!(files()?, "task old old");
         assert_eq!(
             replaced_by(shop.cluster, || shop.run("compose up --keep-cluster etc/app/a"))?,
@@ -102,12 +110,84 @@ fn a_folder_keeps_the_writes_of_tasks_and_gets_local_edits() -> anyhow::Result<(
         colleague.here("mkdir -p etc/app; echo theirs >etc/app/b")?;
         colleague.refuses("compose up", "./etc/app/b")?;
         colleague.run("compose up --keep-local etc")?;
+        assert_eq!(shop.cluster.get("/v1/volume-copies")?["copies"], json!([]), "no task has written to it");
 
         shop.run("compose down -v")?;
         shop.declare(&[app, ("outer", "./etc:/e:ro"), ("inner", "./etc/app/sub:/s")], "")?;
         shop.run("compose up")?;
         shop.there("/shop/inner", "echo inner >>/s/s")?;
         assert_eq!(shop.there("/shop/outer", "cat /e/app/? /e/app/sub/s")?, "task theirs new old inner");
+        Ok(())
+    })
+}
+
+/// A service that keeps a database open, so that what is written to it stays in its log.
+fn holder_of(database: &str, mount: &str) -> String {
+    let command = format!("(echo 'select count(*) from orders;'; sleep 1000) | sqlite3 {database}");
+    let service = SERVICE.replace("sleep 1000", &json!(["sh", "-c", command]).to_string());
+    format!("name: shop\nservices: {{app: {{{service}, volumes: ['{mount}']}}}}")
+}
+
+const NEW_DATABASE: &str = "'pragma journal_mode=wal; create table orders(x)'";
+const ORDERS: &str = "'select group_concat(x) from orders'";
+
+/// Fetches the only copy that is set aside, and returns the orders in its database.
+fn orders_set_aside(shop: &Checkout<'_>, database: &str) -> anyhow::Result<String> {
+    let copy = wait_until("the copy", || {
+        let copies = shop.cluster.get("/v1/volume-copies")?;
+        Ok(copies["copies"][0]["id"].as_str().context("no copy")?.to_owned())
+    })?;
+    shop.run(&format!("volumes backup {copy} ../kept.tar"))?;
+    shop.here(&format!("cd ..; tar -xf kept.tar; sqlite3 {database} {ORDERS}"))
+}
+
+#[test]
+fn a_local_database_replaces_that_of_production_only_on_request_and_the_old_one_is_kept() -> anyhow::Result<()>
+{
+    with_checkout(|shop| {
+        fs::create_dir_all(shop.directory.join("data"))?;
+        fs::write(shop.directory.join("compose.yaml"), holder_of("/d/app.db", "./data:/d"))?;
+        shop.here(&format!("sqlite3 data/app.db {NEW_DATABASE}"))?;
+        shop.run("compose up")?;
+        wait_until("the open database", || shop.there("/shop/app", "stat /d/app.db-wal"))?;
+        shop.there("/shop/app", "sqlite3 /d/app.db \"insert into orders values('real')\"")?;
+        let orders = || shop.there("/shop/app", &format!("sqlite3 /d/app.db {ORDERS} 'pragma quick_check'"));
+
+        // Without a repository, in one that does not know the folder, and in one that ignores it.
+        for change in ["true", "git init -q", "echo data >.gitignore; commit first"] {
+            shop.here(&format!("{change}; sqlite3 data/app.db \"insert into orders values('test')\""))?;
+            assert!(shop.run("compose up")?.contains("./data/app.db stays local"));
+            assert_eq!(orders()?, "real ok");
+        }
+
+        // The cluster's file is still the one that was sent.
+        shop.here("sqlite3 data/app.db 'delete from orders where rowid > 1'; git add -f data/app.db")?;
+        shop.refuses("compose up", "--keep-local ./data/app.db")?;
+        assert_eq!(orders()?, "real ok");
+        assert!(shop.run("compose up --keep-local ./data/app.db")?.contains("is set aside"));
+        assert_eq!(orders()?, "test ok");
+        assert_eq!(orders_set_aside(&shop, "dir.data/app.db")?, "real\n");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_database_that_is_mounted_by_itself_stays_in_the_cluster_too() -> anyhow::Result<()> {
+    with_checkout(|shop| {
+        shop.declare(&[("app", "./app.db:/app.db")], "")?;
+        shop.here(&format!(
+            "sqlite3 app.db {NEW_DATABASE}; git init -q; echo app.db >.gitignore; commit first"
+        ))?;
+        shop.run("compose up")?;
+        shop.there("/shop/app", "sqlite3 /app.db \"insert into orders values('real')\"")?;
+        let orders = || shop.there("/shop/app", &format!("sqlite3 /app.db {ORDERS}"));
+
+        shop.here("sqlite3 app.db \"insert into orders values('test')\"")?;
+        shop.run("compose up")?;
+        assert_eq!(orders()?, "real");
+        shop.run("compose up --keep-local app.db")?;
+        assert_eq!(orders()?, "test");
+        assert_eq!(orders_set_aside(&shop, "file.app.db/app.db")?, "real\n");
         Ok(())
     })
 }
@@ -181,6 +261,9 @@ fn a_volume_of_docker_and_the_copy_of_a_task_are_not_left_behind() -> anyhow::Re
         shop.refuses("compose up", "--take-over")?;
         shop.run("compose up --take-over")?;
         shop.there("/shop/app", "echo task >/c/f; echo more >>/m/f")?;
+
+        shop.declare(&[("app", copy), ("new", "typo:/t")], "films: {name: media}, typo: {external: true}")?;
+        shop.refuses("compose up", "has the external volume typo")?;
 
         shop.declare(&[("app", "films:/m, ./conf:/c")], "films: {name: media, external: true}")?;
         shop.refuses("compose up", "its copy of ./conf")?;

@@ -6,6 +6,8 @@ mod debian;
 mod differential;
 mod folders;
 mod images;
+mod migrations;
+mod names;
 mod networks;
 mod outcomes;
 mod reference;
