@@ -60,6 +60,16 @@ volumes: {{data: {{}}}}"
         shop.run("volumes restore /shop/data old.tar")?;
         shop.run("compose up")?;
         assert_eq!(shop.there("/shop/web", "sqlite3 /d/app.db .tables")?, "orders users");
+
+        // The same as definitions, of which a set must not lose the one that runs again.
+        let clusterctl = harness::programs_dir()?.join("clusterctl");
+        shop.here(&format!("mkdir apps; {} compose convert >apps/shop.json", clusterctl.display()))?;
+        for line in ["deploy apps/shop.json", "apply apps --prune"] {
+            shop.run(line)?;
+            shop.run("volumes restore /shop/data old.tar")?;
+            shop.run(line)?;
+            assert_eq!(shop.there("/shop/web", "sqlite3 /d/app.db .tables")?, "orders users", "{line}");
+        }
         Ok(())
     })
 }

@@ -93,7 +93,7 @@ fn a_project_replaces_only_what_has_changed_and_keeps_its_data() -> anyhow::Resu
         assert_eq!(run(log)?, "2hello ahello ahello b");
 
         write_project(&shop.join("data"), &[("late", "arrived")])?;
-        run("compose up")?;
+        run("compose up --keep-local data/late")?;
         assert_eq!(run("exec /shop/web-server -- cat /data/late")?, "arrived");
 
         // The service that takes over the port of an orphan is refused until that may be removed.

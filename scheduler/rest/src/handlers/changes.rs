@@ -105,6 +105,7 @@ fn computed_command<T>(
     let (visible, state) = (api.cluster.state(), api.cluster.unrestricted().state());
     let (mut changes, value) = compute(&visible)?;
     changes.release = changes.release.or(api.cluster.release().map_err(ApiError::unprocessable)?);
+    super::migrations::repeat(&visible, &mut changes, &[]);
     let is_scaling = changes.is_scaling;
     let command = api.cluster.requested(changes.into_command(force));
     check_step_count(&state, &command)?;

@@ -25,6 +25,7 @@ pub(crate) mod logs;
 pub(crate) mod machines;
 pub(crate) mod masters;
 pub(crate) mod metrics;
+mod migrations;
 pub(crate) mod mirrors;
 pub(crate) mod network;
 pub(crate) mod outcomes;

@@ -7,11 +7,10 @@ use axum::http::StatusCode;
 use base::ids::AppId;
 use bytes::Bytes;
 use diagnosis::changes::container_starts::{ContainerStarts, has_ended};
-use diagnosis::changes::migrations;
 use serde_json::Value;
 use spec::app::App;
 use spec::limits::APPS_PER_CHANGE_MAX;
-use state::{AppEntry, PushedImage, ReleaseParts, SECRETS_LABEL, State};
+use state::{PushedImage, ReleaseParts, SECRETS_LABEL, State};
 
 use crate::context::ApiContext;
 use crate::handlers::apply_set::ApplySet;
@@ -67,9 +66,7 @@ pub(crate) async fn put(api: &Arc<ApiContext>, request: &ApiRequest, body: &Byte
         }
         changes.remove.extend(remove.iter().filter(|id| state.app(id).is_some()).cloned());
         changes.parts = parts.clone();
-        for entry in repeated_migrations(state, &changes, &start) {
-            restart_unless_changed(&mut changes, entry);
-        }
+        super::migrations::repeat(state, &mut changes, &start);
         Ok(changes)
     };
     let force = request.query.flag("force", false);
@@ -96,31 +93,17 @@ pub(crate) async fn put(api: &Arc<ApiContext>, request: &ApiRequest, body: &Byte
 /// Restarts those of the apps to `start` that have ended without leaving containers, unless the release gives them new tasks anyway.
 fn with_restarts(state: &State, mut changes: changes::AppChanges, start: &[AppId]) -> changes::AppChanges {
     for entry in start.iter().filter_map(|id| state.app(id)).filter(|entry| has_ended(state, entry)) {
-        restart_unless_changed(&mut changes, entry);
-    }
-    changes
-}
-
-/// Returns the completed apps of a release whose data has been replaced since they ran.
-fn repeated_migrations<'s>(
-    state: &'s State,
-    changes: &changes::AppChanges,
-    start: &[AppId],
-) -> Vec<&'s AppEntry> {
-    let next = Vec::from_iter(changes.put.iter().map(|put| &*put.app.0));
-    let ids = next.iter().map(|app| &app.id).chain(start).filter(|id| !changes.remove.contains(id));
-    let entries = ids.filter_map(|id| state.app(id)).map(|entry| &**entry);
-    entries.filter(|entry| migrations::has_to_run_again(state, entry, &next)).collect()
-}
-
-fn restart_unless_changed(changes: &mut changes::AppChanges, entry: &AppEntry) {
-    let id = &entry.app.id;
-    let is_changed =
-        changes.put.iter().any(|put| put.app.0.id == *id && !entry.has_same_definition(&put.app.0));
-    if !is_changed && !changes.restart.contains(id) {
+        let id = &entry.app.id;
+        let put = changes.put.iter().position(|put| put.app.0.id == *id);
+        if put.is_some_and(|at| !entry.has_same_definition(&changes.put[at].app.0))
+            || changes.restart.contains(id)
+        {
+            continue;
+        }
         changes.put.retain(|put| put.app.0.id != *id);
         changes.restart.push(id.clone());
     }
+    changes
 }
 
 fn read(json: Value) -> ApiResult<ReleaseDocument> {

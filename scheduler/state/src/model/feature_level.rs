@@ -186,7 +186,8 @@ impl Command {
             | Command::ForgetAgent { .. }
             | Command::Report { .. } => FeatureLevel::ONE_MASTER,
             Command::Group(GroupCommand::Deploy(change))
-                if change.release.as_ref().is_some_and(|release| !release.note.repository.is_empty()) =>
+                if !change.parts.repeats.is_empty()
+                    || change.release.as_ref().is_some_and(|release| !release.note.repository.is_empty()) =>
             {
                 FeatureLevel::LEVEL_20
             }

@@ -122,7 +122,7 @@ impl Project {
                     PushedImage { tree, image_id: "1".into(), pushed_at: state.now, content_id: None },
                 )],
                 jobs: vec![Arc::new(job)],
-                returns_to: None,
+                ..ReleaseParts::default()
             },
         };
         if !self.send(world, change, mark)? {

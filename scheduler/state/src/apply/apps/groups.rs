@@ -138,7 +138,7 @@ pub(in crate::apply) fn resolve(
     change: GroupDeploy,
     token_group: &GroupId,
 ) -> Result<ResolvedDeploy, RefusalReason> {
-    let GroupDeploy { deploy, request, address, if_match, release: _, parts: _ } = change;
+    let GroupDeploy { deploy, request, address, if_match, release: _, parts } = change;
     if let Some((path, version)) = if_match
         && state.version_of(&path) != Some(version)
     {
@@ -167,6 +167,10 @@ pub(in crate::apply) fn resolve(
             }
             change.remove(state, &group);
         }
+    }
+    // Only now, since a group or a set would remove an app that is not among its definitions.
+    for entry in parts.repeats.iter().filter_map(|id| state.app(id)) {
+        change.deploy.restart_unless_changed(entry);
     }
     Ok(change)
 }

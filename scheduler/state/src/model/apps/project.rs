@@ -7,7 +7,7 @@ use spec::app::App;
 use spec::wire::RestartStage;
 
 use super::definition_changes::{ChangeKind, compare};
-use crate::model::{AppEntry, Condition, PROJECT_LABEL, State, Task};
+use crate::model::{AppEntry, Condition, Deploy, PROJECT_LABEL, State, Task};
 
 const SERVICE_LABEL: &str = "com.docker.compose.service";
 
@@ -26,6 +26,19 @@ impl AppEntry {
     /// Whether a definition differs from the current one in nothing but its version.
     pub fn has_same_definition(&self, other: &App) -> bool {
         compare(&mut other.clone(), &self.app) == ChangeKind::Unchanged
+    }
+}
+
+impl Deploy {
+    /// Restarts an app, unless the change gives it another definition anyway.
+    pub(crate) fn restart_unless_changed(&mut self, entry: &AppEntry) {
+        let id = &entry.app.id;
+        let is_changed =
+            self.put.iter().any(|put| put.app.0.id == *id && !entry.has_same_definition(&put.app.0));
+        if !is_changed && !self.restart.contains(id) && !self.remove.contains(id) {
+            self.put.retain(|put| put.app.0.id != *id);
+            self.restart.push(id.clone());
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use base::ids::GroupId;
+use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use mutants::Mutant;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,8 @@ pub struct ReleaseParts {
     pub jobs: Vec<Arc<Job>>,
     /// The release whose secrets, images and jobs come back.
     pub returns_to: Option<(GroupId, u64)>,
+    /// The completed apps among its definitions that run again although they are unchanged. Since level 20.
+    pub repeats: Vec<AppId>,
 }
 
 base::tagged_fields!(ReleaseParts {
@@ -35,6 +37,7 @@ base::tagged_fields!(ReleaseParts {
     2 images = Vec::new();
     3 jobs = Vec::new();
     4 returns_to = None;
+    5 repeats = Vec::new();
 });
 base::serde_as_tagged_fields!(ReleaseParts);
 
