@@ -64,7 +64,7 @@ volumes: {{data: {{}}}}"
         // The same as definitions, of which a set must not lose the one that runs again.
         let clusterctl = harness::programs_dir()?.join("clusterctl");
         shop.here(&format!("mkdir apps; {} compose convert >apps/shop.json", clusterctl.display()))?;
-        for line in ["deploy apps/shop.json", "apply apps --prune"] {
+        for line in ["deploy apps/shop.json", "apply apps --prune --yes"] {
             shop.run(line)?;
             shop.run("volumes restore /shop/data old.tar")?;
             shop.run(line)?;

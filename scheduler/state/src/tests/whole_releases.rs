@@ -45,7 +45,7 @@ fn release(test: &mut TestState, number: u8, app: App) -> GroupDeploy {
             secrets: vec![("shop/key".into(), secret)],
             images: vec![(tag(), image)],
             jobs: vec![report(&number.to_string())],
-            returns_to: None,
+            ..ReleaseParts::default()
         },
     }
 }

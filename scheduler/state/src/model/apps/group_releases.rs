@@ -14,12 +14,11 @@ use serde::{Deserialize, Serialize};
 use spec::app::{App, StoredApp};
 use spec::job::Job;
 use spec::limits::RELEASE_TEXT_BYTES_MAX;
-use spec::task::volumes::VolumeKey;
 
 use super::definition_changes::{ChangeKind, compare};
 use crate::model::{
     AppEntry, Deploy, GroupDeploy, GroupRequest, ImageTag, Lifetime, PushedImage, PutApp, ReleaseParts,
-    State, VersionVerdict, VolumeClaim,
+    State, VersionVerdict,
 };
 
 /// For so long after an automatic rollback, somebody who asks for one probably means the release that it has taken back.
@@ -160,7 +159,7 @@ impl State {
     /// Returns the marks of the repository from which a group was last deployed; empty if that is unknown.
     pub fn repository_of(&self, group: &GroupId) -> &str {
         let of_releases = self.releases_of_group(group).iter().rev().map(|release| &release.note.repository);
-        let of_volumes = self.shared_claims_in(group).map(|claim| &claim.copies.repository);
+        let of_volumes = self.shared_claims_in(group.as_str()).map(|claim| &claim.copies.repository);
         of_releases.chain(of_volumes).find(|marks| !marks.is_empty()).map_or("", String::as_str)
     }
 
@@ -170,20 +169,10 @@ impl State {
         if marks.is_empty() || mutants::is_enabled(mutants::Mutant::ForgetRepository) {
             return;
         }
-        for mut claim in Vec::from_iter(self.shared_claims_in(group).cloned()) {
+        for mut claim in Vec::from_iter(self.shared_claims_in(group.as_str()).cloned()) {
             Arc::make_mut(&mut claim).copies.repository.clone_from(&marks);
             self.volumes.insert(claim.key(), claim);
         }
-    }
-
-    fn shared_claims_in<'s>(
-        &'s self,
-        group: &GroupId,
-    ) -> impl Iterator<Item = &'s Arc<VolumeClaim>> + use<'s> {
-        let first = VolumeKey::first_of_shared(&format!("{group}/"));
-        let prefix = first.owner.clone();
-        let claims = self.volumes.range(first..).take_while(move |(key, _)| key.owner.starts_with(&prefix));
-        claims.map(|(_, claim)| claim)
     }
 
     /// Whether the masters have rolled a group back so lately that a person has to name the release to go back further.

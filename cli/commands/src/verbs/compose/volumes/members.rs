@@ -64,7 +64,7 @@ async fn missed_data(
             copy.id
         )));
     }
-    let local = super::docker::volumes().await;
+    let local = super::docker::volumes().await.unwrap_or_default();
     let mut sources = volumes.iter().filter_map(|name| translation.storage.docker_names.get(*name));
     Ok(sources.find(|source| local.contains(source)).map(|source| {
         format!("the local Docker has the volume {source}, which members cannot take over. Dump it, add --start-empty, and load the dump")
