@@ -188,7 +188,7 @@ async fn containers_outlive_the_agent_and_stay_the_same() {
     let test = containers_stay_the_same(image.0.clone(), dir.path().to_owned());
     let done = AssertUnwindSafe(test).catch_unwind().await;
     eventually("the agent has released its directory", async || {
-        agent_loop::remove_everything(left.clone()).await.ok()
+        agent_loop::remove_everything(left.clone(), agent_loop::Afterwards::Kept).await.ok()
     })
     .await;
     image.remove().await;
@@ -229,7 +229,12 @@ async fn containers_stay_the_same(image: String, dir: PathBuf) {
     assert_eq!(log(&mut peer, 2, &stays).await, "31007\n");
     assert_eq!(container_id(&stays).await, Some(id));
     crash(second).await;
-    agent_loop::remove_everything(options(&master, &dir, RuntimeChoice::Docker)).await.unwrap();
+    agent_loop::remove_everything(
+        options(&master, &dir, RuntimeChoice::Docker),
+        agent_loop::Afterwards::Kept,
+    )
+    .await
+    .unwrap();
     assert_eq!(container_id(&stays).await, None);
 }
 
