@@ -112,7 +112,7 @@ fn graces_to_save(disk: &DataDir) -> BTreeMap<TaskId, Duration> {
     let mut graces = BTreeMap::new();
     for checkpoint in disk.checkpoints().unwrap_or_default() {
         if let Some(app) = &checkpoint.app
-            && app.has_local_data()
+            && app.has_writable_volume()
         {
             graces.insert(checkpoint.task.clone(), Duration::from_millis(app.kill_grace_millis()));
         }

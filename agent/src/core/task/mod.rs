@@ -51,7 +51,6 @@ use super::checkpoint::{TaskCheckpoint, TaskStage};
 use super::effect::Effect;
 use super::report_sequence::ReportSequence;
 use crate::mutants::{self, Mutant};
-use crate::task::Signal;
 
 /// First delay before an operation is repeated that the runtime could not carry out.
 const RETRY_MILLIS_MIN: u64 = 1_000;

@@ -52,6 +52,7 @@ pub struct AnonymousMounts {
     starts_first: bool,
     stops_first_as_worker: bool,
     is_global: bool,
+    names_grace_period: bool,
     pub(super) protection: super::mirrors::Protection,
 }
 
@@ -85,6 +86,7 @@ pub(super) fn read(project: &Project, draft: &mut AppDraft<'_>) -> AnonymousMoun
         lenders: draft.service.get("volumes_from").texts().into_iter().map(lender).collect(),
         starts_first: draft.service.at("deploy.update_config.order").value == "start-first",
         is_global: draft.is_global(),
+        names_grace_period: draft.app.task_kill_grace_period_seconds.is_some(),
         protection: Default::default(),
     }
 }
@@ -153,6 +155,11 @@ impl Translation {
             }
         }
         self.protect_volumes();
+        for (service, app) in &mut self.apps {
+            if self.anonymous.get(service).is_some_and(|own| !own.names_grace_period) {
+                app.task_kill_grace_period_seconds = Some(super::lifecycle::default_grace_seconds(app));
+            }
+        }
         if errors.is_empty() { Ok(warnings) } else { Err(Untranslatable(errors)) }
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::cold::ColdCollect;
-use spec::app::{AppRestart, DependencyCondition, ReleaseOptions, RestartPolicy};
+use spec::app::{AppRestart, DependencyCondition, ReleaseOptions, RestartPolicy, VOLUME_GRACE_MILLIS};
 
-use super::definition::{CheckCommand, HealthCheck};
+use super::definition::{AppDefinition, CheckCommand, ContainerMount, HealthCheck};
 use super::draft::AppDraft;
 use super::names::app_id;
 use super::setting::Setting;
@@ -79,13 +79,27 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
         }
         draft.app.restart_in_place = true;
         read_update(draft, needed.contains(&draft.app.id));
-        draft.app.task_kill_grace_period_seconds =
-            Some(draft.service.get("stop_grace_period").seconds().unwrap_or(STOP_SECONDS));
+        draft.app.task_kill_grace_period_seconds = draft.service.get("stop_grace_period").seconds();
     }
     if !staying_down.is_empty() {
         root.get("services")
             .warn(format!("without `restart` stay down after a crash: {}", staying_down.join(", ")));
     }
+}
+
+/// Returns the time from the stop signal to SIGKILL of a service without `stop_grace_period`, once it has all its volumes. A failover
+/// waits for the whole of that time, so a service with one keeps Compose's.
+pub(super) fn default_grace_seconds(app: &AppDefinition) -> u32 {
+    let is_data = |mount: &ContainerMount| {
+        let is_socket = mount
+            .host_path
+            .as_ref()
+            .is_some_and(|path| path.extension().is_some_and(|ending| ending == "sock"));
+        mount.mode == Some("RW") && !is_socket
+    };
+    let has_volume =
+        app.shared_volumes.iter().any(|mount| !mount.read_only) || app.container.volumes.iter().any(is_data);
+    if has_volume && app.failover.is_none() { (VOLUME_GRACE_MILLIS / 1000) as u32 } else { STOP_SECONDS }
 }
 
 /// Whether the project was written for Swarm or Uncloud, which restart every service unless it says otherwise.

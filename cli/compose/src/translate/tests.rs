@@ -47,6 +47,27 @@ fn capacities(app: &Value) -> [f64; 2] {
 }
 
 #[test]
+fn a_service_that_can_write_to_a_volume_has_30_seconds_to_stop() {
+    for (keys, seconds) in [
+        ("volumes: [/data]", 30),
+        ("volumes: ['/srv/db:/data']", 30),
+        ("volumes: ['./pgdata:/data']", 30),
+        ("volumes: ['./pgdata:/data:ro']", 10),
+        ("volumes: ['./pgdata:/data'], stop_grace_period: 5s", 5),
+        ("volumes: ['./pgdata:/data'], x-failover: true", 10),
+    ] {
+        assert_eq!(web(keys).0["taskKillGracePeriodSeconds"], seconds, "{keys}");
+    }
+}
+
+#[test]
+fn a_schedule_with_a_field_for_seconds_is_refused() {
+    let refused =
+        in_cluster("services:\n  web: {image: nginx, x-schedule: '0 0 3 * * *'}\n", true, &[]).map(drop);
+    assert!(refused.is_err_and(|errors| errors.0[0].contains("write \"0 3 * * *\"")));
+}
+
+#[test]
 fn a_service_has_the_defaults_of_compose() {
     let (app, warnings) = web("");
     assert_eq!((&app["id"], &app["instances"]), (&json!("/my-shop/web"), &json!(1)));
