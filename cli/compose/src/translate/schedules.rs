@@ -23,13 +23,6 @@ pub(super) fn read(draft: &mut AppDraft<'_>, dependents: &[String]) -> Option<bo
     if time_zone(&timezone).is_none() {
         setting.get("timezone").reject("must be a time zone, such as Europe/Berlin");
     }
-    let Ok(cron) = expanded(text).parse::<Cron>() else {
-        written.reject(format_args!(
-            "must be minute, hour, day, month and weekday, such as \"30 4 * * *\", or a word such as @daily: {}",
-            InvalidCron::reason_for(text)
-        ));
-        return None;
-    };
     if let [_, rest @ ..] = &Vec::from_iter(text.split_whitespace())[..]
         && rest.len() == 5
     {
@@ -37,7 +30,15 @@ pub(super) fn read(draft: &mut AppDraft<'_>, dependents: &[String]) -> Option<bo
             "must have five fields, as in a crontab. If the first one is for seconds, as in Ofelia and Spring, write \"{}\"",
             rest.join(" ")
         ));
+        return None;
     }
+    let Ok(cron) = expanded(text).parse::<Cron>() else {
+        written.reject(format_args!(
+            "must be minute, hour, day, month and weekday, such as \"30 4 * * *\", or a word such as @daily: {}",
+            InvalidCron::reason_for(text)
+        ));
+        return None;
+    };
     if draft.is_global() || draft.app.autoscale.is_some() {
         setting.reject("runs one task, so the service can neither be global nor scale automatically");
     }

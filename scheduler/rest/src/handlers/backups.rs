@@ -125,9 +125,13 @@ fn change_rules(settings: &mut BackupSettings, change: &BackupChange) -> Result<
         return Err(format!("the longest pause is from 1 to {MIRROR_PAUSE_MILLIS_MAX} ms"));
     }
     if let Some(schedule) = &change.schedule {
-        schedule
+        let cron = schedule
             .parse::<Cron>()
             .map_err(|error| format!("the schedule is no cron expression: {}", error.0))?;
+        if cron.names_both_days() {
+            return Err("the schedule names both a day of the month and a weekday: write * for one of them"
+                .to_owned());
+        }
         settings.schedule.clone_from(schedule);
     }
     let backups = Backups { settings: settings.clone(), ..Backups::default() };
