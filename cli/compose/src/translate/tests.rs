@@ -262,6 +262,13 @@ fn services_that_share_storage_share_their_constraints() {
 }
 
 #[test]
+fn a_host_path_can_be_left_out_of_backups() {
+    let text = "services:\n  a: {image: x, volumes: [{type: bind, source: /srv/a, target: /a, x-backup: false}, 'b:/b', '/srv/c:/c']}\n\
+                volumes: {b: {x-backup: false, driver_opts: {type: none, o: 'bind,rw', device: /srv/b}}}\n";
+    assert_eq!(json!(translated(text).apps)["a"]["backupExclude"], json!(["host.srv--a", "host.srv--b"]));
+}
+
+#[test]
 fn volumes_of_drivers_and_of_global_services_are_those_of_docker() {
     let text = "services:\n  a: {image: x, volumes: ['nas:/n:ro']}\n  b: {image: x, volumes: ['own:/o'], deploy: {mode: global}}\n\
                 volumes:\n  own: {}\n  nas: {driver_opts: {o: 'addr=nas,soft'}}\n";

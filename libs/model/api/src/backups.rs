@@ -43,7 +43,7 @@ described_objects! {
     pub struct UnsavedPlaceInfo {
         /// The id of the app or the job.
         pub name: String,
-        /// `hostPath` or `dockerVolume`.
+        /// `hostPath`, `dockerVolume` or `imageVolume`.
         pub kind: Keyword,
         /// The path, or the name in Docker.
         pub place: String,

@@ -6,7 +6,7 @@ use std::path::Path;
 use spec::app::App;
 use spec::task::host_paths::{HostPathObstacle, holds_no_data, is_of_system};
 
-use crate::model::State;
+use crate::model::{PROJECT_LABEL, State};
 
 /// A place that tasks write to, and that outlasts them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +28,8 @@ pub enum DataPlaceKind {
     HostPath,
     /// A volume that Docker or one of its drivers keeps.
     DockerVolume,
+    /// A `VOLUME` of the image that no mount covers.
+    ImageVolume,
 }
 
 /// Why a [`DataPlace`] is in none of Gantry's copies.
@@ -42,6 +44,8 @@ pub enum ProtectionGap {
     NotLinked,
     #[error("Docker keeps it, where Gantry cannot read it")]
     OfDocker,
+    #[error("it is a VOLUME of the image, which each task gets anew: mount a volume there")]
+    OfImage,
     #[error(transparent)]
     Obstacle(HostPathObstacle),
 }
@@ -53,6 +57,7 @@ impl DataPlaceKind {
             Self::Volume => "volume",
             Self::HostPath => "hostPath",
             Self::DockerVolume => "dockerVolume",
+            Self::ImageVolume => "imageVolume",
         }
     }
 }
@@ -78,7 +83,19 @@ impl State {
             };
             places.push(DataPlace { kind, name: mount.source, gap });
         }
+        if let Some(path) = self.uncovered_image_volume(app) {
+            let gap = Some(ProtectionGap::OfImage);
+            places.push(DataPlace { kind: DataPlaceKind::ImageVolume, name: path.to_owned(), gap });
+        }
         places
+    }
+
+    /// Returns the one that an agent has reported. A Compose service has one only if its file calls it scratch space.
+    fn uncovered_image_volume(&self, app: &App) -> Option<&str> {
+        if app.labels.contains_key(PROJECT_LABEL) {
+            return None;
+        }
+        self.app(&app.id)?.inputs_of(app.config_version())?.anonymous_volume.as_deref()
     }
 
     fn gap_of_host_path(&self, app: &App, path: &Path) -> Option<ProtectionGap> {
