@@ -45,8 +45,7 @@ fn deploy_exits_with_the_result_of_the_deployment() {
     let warning = "warning: \"colour\" is not a field of an app";
     deploy(&cluster, &[], &unlike).expect_exit(0, &["nothing to do"], &[warning]);
     let twice = GOOD.replace("\"instances\"", "\"instances\":9,\"instances\"");
-    let warning = "warning: standard input: \"instances\" is written more than once";
-    deploy(&cluster, &[], &twice).expect_exit(0, &["nothing to do"], &[warning]);
+    deploy(&cluster, &[], &twice).expect_exit(1, &[], &["\"instances\" is written more than once"]);
     deploy(&cluster, &["--detach"], TWO).expect_exit(0, &["ok /t/back, /t/front", "accepted"], &[]);
     deploy(&cluster, &["--timeout", "30s"], TWO).expect_exit(0, &["ok"], &[]);
 

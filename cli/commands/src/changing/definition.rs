@@ -8,12 +8,9 @@ use serde_json::Value;
 use spec::reader::{self, SourceNode};
 
 use super::misspelt;
-use crate::args::YELLOW;
 use crate::host::shell::quote;
 use crate::host::text_file;
 use crate::lookups::jobs;
-use crate::output::table::paint;
-use crate::output::terminal;
 
 /// An app, a pod, a group, a job, or a list of them.
 #[derive(Debug)]
@@ -37,12 +34,10 @@ impl SourcedDefinition {
         Self::new(reader::parse(&text, file).with_context(|| text_file::shown_name(file).to_owned())?, file)
     }
 
-    /// Converts what was parsed from a file, and warns of keys that it has twice.
+    /// Converts what was parsed from a file, unless it has a key twice.
     pub fn new(source: SourceNode, file: &str) -> anyhow::Result<Self> {
         let name = text_file::shown_name(file);
-        for warning in source.repeated_keys() {
-            terminal::print_error(&format!("{}: {name}: {warning}", paint(YELLOW, "warning")));
-        }
+        source.check_unique_keys().with_context(|| name.to_owned())?;
         let json = reader::to_json(&source).with_context(|| name.to_owned())?;
         Ok(Self { file: file.to_owned(), json, source })
     }

@@ -112,6 +112,9 @@ fn computed_command<T>(
     check_fewer_members(&state, &command)?;
     if api.cluster.requester().is_some_and(|by| !by.overrides_protection) {
         check_data_stays(&state, &command)?;
+        if !api.cluster.expects_marathon() && !is_rollback(&command) {
+            check_volumes_last(&state, &command)?;
+        }
     }
     if api.cluster.expects_marathon() {
         state.check_without_resizing(&command)?;
@@ -132,6 +135,23 @@ fn check_data_stays(state: &State, command: &Command) -> ApiResult<()> {
             api::OVERRIDE_PROTECTION
         ))),
     }
+}
+
+/// Refuses to give an app a volume that goes with each task. Marathon's clients may, since Marathon documents that form.
+fn check_volumes_last(state: &State, command: &Command) -> ApiResult<()> {
+    for app in command.put_apps().iter().map(|put| &put.app.0) {
+        let Some(volume) = spec::app::volumes_in_sandbox(app).into_iter().next() else { continue };
+        if state.app(&app.id).is_none_or(|entry| spec::app::volumes_in_sandbox(&entry.app).is_empty()) {
+            return Err(ApiError::conflict(format!(
+                "The relative hostPath of {} {}. Nothing was changed. If it has only scratch data, add --override-protection, or the \
+                 header {}: true",
+                app.id,
+                volume.message,
+                api::OVERRIDE_PROTECTION
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn is_rollback(command: &Command) -> bool {

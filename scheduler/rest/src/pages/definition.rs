@@ -15,8 +15,9 @@ pub(crate) fn read(request: &ApiRequest, body: &Bytes) -> ApiResult {
     let text = json["text"].as_str().ok_or_else(|| ApiError::bad_request("`text` has to be a string"))?;
     let read = || -> Result<_, SourceError> {
         let source = reader::parse(&reader::decode(text.as_bytes())?, "")?;
+        source.check_unique_keys()?;
         // As a string, so that the script sends on each digit as it is.
-        Ok(json!({"definition": reader::to_json(&source)?.to_string(), "warnings": source.repeated_keys()}))
+        Ok(json!({"definition": reader::to_json(&source)?.to_string()}))
     };
     Ok(match read() {
         Ok(read) => response::ok(&read),

@@ -312,10 +312,13 @@ async fn fields_with_another_effect_than_they_seem_to_have_are_accepted_with_a_w
         assert!(found.iter().zip(expected).all(|(text, part)| text.contains(part)), "{found:?}");
     };
     let both = ["persistent", "container/bridge"];
-    check(&master.post("/v1/plan", document.clone()).await, &both);
+    for path in ["/v1/plan", "/v2/apps?extensions=true"] {
+        let refused = master.post(path, document.clone()).await;
+        refused.expect(409);
+        assert!(refused.text.contains("its data is gone after each update"), "{}", refused.text);
+    }
     let group = json!({"id": "/g", "apps": [{"id": "db", "container": container}]});
     check(&master.post("/v2/groups", group).await, &both);
-    check(&master.put("/v1/apply?name=a", json!([document])).await, &both);
     // Strict requests refuse unknown fields, and these are known.
     check(&master.put("/v2/apps/db?force=true&strict=true", document.clone()).await, &both);
     let networks = json!({"networks": [{"mode": "container/bridge"}], "container": container});

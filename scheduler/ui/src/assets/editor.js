@@ -228,8 +228,7 @@ function checkDocument(form) {
     // Screen readers read each change aloud.
     if (output.textContent !== shown.map((node) => node.textContent ?? node).join('')) output.replaceChildren(...shown);
     // Masters accept fields that they do not know, as Marathon does. Misspelt ones are refused here, as by the verb `deploy`.
-    const warnings = [...(read.json.warnings ?? []), warningText(answer.warning)];
-    warning.textContent = answer.ok ? warnings.filter(Boolean).join('\n') : '';
+    warning.textContent = answer.ok ? warningText(answer.warning) : '';
     const isMisspelt = warning.textContent.includes(MISSPELT);
     button.disabled = !answer.ok || isMisspelt;
     const label = (warning.textContent && `${name} despite the warning`) || (lacksRoom && `${name} despite missing capacity`);

@@ -197,6 +197,12 @@ pub(super) fn unchecked_definition(document: &Value, current: Option<&App>) -> O
     normalize::finish(raw).ok()
 }
 
+/// Returns the volumes of an app that only seem to keep its data, each with what to write instead.
+pub fn volumes_in_sandbox(app: &App) -> Vec<Violation> {
+    let has_volumes = app.container.as_ref().is_some_and(|container| !container.volumes.is_empty());
+    if has_volumes { lost_data(&serde_json::json!({"container": app.container})) } else { Vec::new() }
+}
+
 /// Returns the volumes whose data goes with each task: those at a relative path of the sandbox, unless a persistent volume
 /// is there.
 fn lost_data(document: &Value) -> Vec<Violation> {

@@ -30,6 +30,7 @@ mod update;
 mod validate;
 
 pub(crate) use advice::user_without_effect;
+pub use advice::volumes_in_sandbox;
 pub use context::DocumentContext;
 pub use hidden_values::{HIDDEN_VALUE, message_without_values, uri_without_values};
 pub use model::*;

@@ -142,7 +142,7 @@ labels: *env
 ";
     let first = json!({"id": "/a", "cpus": 2, "mem": 32, "disk": 5, "env": {"A": "1"}, "labels": {"A": "1"}});
     assert_eq!(value(text), json!([first, {"id": "/b"}]));
-    assert_eq!(parse(text, "-").unwrap().repeated_keys(), [""; 0]);
+    assert!(parse(text, "-").unwrap().check_unique_keys().is_ok());
 }
 
 #[test]
@@ -192,12 +192,13 @@ fn aliases_and_nesting_are_bounded() {
 }
 
 #[test]
-fn a_repeated_key_gets_a_warning_and_the_last_one_counts() {
+fn a_repeated_key_is_an_error_unless_it_is_a_comment() {
     for text in ["{\"env\": {\"A\": \"1\",\n\"A\": \"2\"}}", "env: {A: 1,\n  A: 2}"] {
-        let warning = "\"A\" is written more than once, and only the last one counts (line 2)";
-        assert_eq!(parse(text, "-").unwrap().repeated_keys(), [warning]);
-        assert_eq!(value(text), json!({"env": {"A": "2"}}));
+        let error = parse(text, "-").unwrap().check_unique_keys().unwrap_err();
+        assert!(error.line == 2 && error.to_string().contains("\"A\" is written more than once"), "{error}");
     }
+    let comments = r#"{"//": "a", "//": "b", "_comment": "c", "_comment": "d"}"#;
+    assert!(parse(comments, "-").unwrap().check_unique_keys().is_ok());
 }
 
 #[test]

@@ -10,8 +10,6 @@ use crate::validation::violation::shortened;
 
 /// Bytes that a value counts for besides its text.
 const VALUE_BYTES: usize = 8;
-/// Number of repeated keys that are reported.
-const REPEATED_MAX: usize = 5;
 
 /// A value and the line where it begins. Clones share the value, so a YAML alias takes no memory.
 #[derive(Clone, Debug)]
@@ -127,24 +125,18 @@ impl SourceNode {
         self.elements().iter().chain(self.entries().iter().map(|entry| &entry.node))
     }
 
-    /// Returns a warning for each of the first keys that a map has twice.
-    pub fn repeated_keys(&self) -> Vec<String> {
-        let mut found = Vec::new();
-        self.add_repeated_keys(&mut found);
-        found
-    }
-
-    fn add_repeated_keys(&self, found: &mut Vec<String>) {
+    /// Fails if a map has a key twice, since the first value would be dropped. Keys that stand for comments in JSON may repeat.
+    pub fn check_unique_keys(&self) -> Result<(), SourceError> {
         let mut seen = BTreeSet::new();
-        let repeated = self.entries().iter().filter(|&entry| !seen.insert(&entry.key));
-        let warnings = repeated.take(REPEATED_MAX - found.len()).map(|SourceEntry { key, line, .. }| {
-            format!(
-                "\"{}\" is written more than once, and only the last one counts (line {line})",
-                shortened(key)
-            )
-        });
-        found.extend(warnings);
-        self.children().for_each(|child| child.add_repeated_keys(found));
+        for SourceEntry { key, line, .. } in self.entries() {
+            let is_comment = key.starts_with(['/', '#']) || key.trim_matches('_') == "comment";
+            if !is_comment && !seen.insert(key) {
+                let message =
+                    format!("\"{}\" is written more than once: merge the two, or delete one", shortened(key));
+                return Err(SourceError::new(*line, message));
+            }
+        }
+        self.children().try_for_each(Self::check_unique_keys)
     }
 }
 
