@@ -50,6 +50,8 @@ pub(super) fn fetches_always(app: &App) -> bool {
     !app.fetch.is_empty()
         || has_files
         || app.checkpoint.is_some()
+        // Results in a container's working directory are prepared in that step.
+        || docker.is_some() && app.results.as_ref().is_some_and(|results| !results.paths.is_empty())
         || docker.is_some_and(|docker| docker.force_pull_image)
 }
 

@@ -57,6 +57,7 @@ struct Checkpoints<'a> {
     first_snapshots_left: u32,
     /// Whether a snapshot of this attempt has been on its way to the store.
     has_sent: bool,
+    has_exited: bool,
 }
 
 impl TaskSaver {
@@ -111,6 +112,7 @@ impl TaskSaver {
             waits_since: None,
             first_snapshots_left: FIRST_SNAPSHOTS_MAX,
             has_sent: false,
+            has_exited: false,
         };
         let exit = checkpoints.follow().await;
         if let Err(error) = checkpoints.finish(exit.as_ref()).await {
@@ -240,6 +242,7 @@ impl Checkpoints<'_> {
     }
 
     async fn finish(&mut self, exit: Option<&Exit>) -> TransferResult<()> {
+        self.has_exited = true;
         let is_signalled = self.saver.signalled_at.get().is_some();
         let has_failed = !is_signalled && exit.is_none_or(|exit| exit.code != Some(0));
         let seen = match self.watcher.look().await {
@@ -333,7 +336,9 @@ impl Checkpoints<'_> {
             None => (false, snapshot(TaskGroups::new()).await?),
         };
 
-        let after = self.watcher.look().await?.files;
+        // Another copy of a container that has exited would be the same.
+        let after =
+            if self.has_exited && seen.is_copy() { listed.clone() } else { self.watcher.look().await?.files };
         check(&after)?;
         let is_of_one_instant = (is_frozen || after.below(path).has_only_grown(&listed.below(path)))
             && marker.is_none_or(|marker| after.below(marker) == listed.below(marker))

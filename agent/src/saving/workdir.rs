@@ -173,7 +173,12 @@ impl TaskSaver {
             });
             unpacking.await?;
         }
-        let (written, unchanged) = workdir.sort_out(&list(&dir, roots).await?.unwrap_or_default());
+        // Each copy has other inodes.
+        let mut listed = FileListing::default();
+        for (path, version) in list(&dir, roots).await?.unwrap_or_default().iter() {
+            listed.insert(path.to_owned(), FileVersion { inode: 0, ..version });
+        }
+        let (written, unchanged) = workdir.sort_out(&listed);
         Ok(WorkdirView { dir, copy: Some(copy), written, unchanged })
     }
 

@@ -143,7 +143,7 @@ impl WorkdirSetup {
             found.older_than.is_some()
                 || found.files.iter().any(|file| Path::new(&file.path).starts_with(path))
         };
-        let place = container.resolve(&workdir.join(root)).await?;
+        let mut place = container.resolve(&workdir.join(root)).await?;
         let target = place.whole();
 
         if let Some(volume) = mounts.iter().find(|mount| mount.is_volume && target.starts_with(&mount.path)) {
@@ -172,6 +172,7 @@ impl WorkdirSetup {
                 mounts.iter().any(|mount| mount.is_volume && directory.starts_with(&mount.path));
             if !has_mount && !is_in_volume {
                 container.remove(&directory).await?;
+                place.is_directory &= place.existing != directory;
             }
         }
 

@@ -82,7 +82,7 @@ impl<'a> Collection<'a> {
     fn report_unwritten(&self, path: &Path) {
         if !self.has_failed {
             terminal::print_error(&format!(
-                "{} was not collected: the run has written no such file in its sandbox ($MESOS_SANDBOX)",
+                "{} was not collected: the run has written no such file in its working directory or its sandbox",
                 shown_path(path)
             ));
         }
