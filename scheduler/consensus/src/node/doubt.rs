@@ -72,12 +72,9 @@ impl Doubt {
     /// Returns the doubt of a log that was just opened, if it has one. A vote that was lost with the records is restored.
     pub(crate) fn of_store(store: &mut impl LogStore) -> Result<Option<Self>, StoreError> {
         let Some(promises) = store.doubt() else { return Ok(None) };
-        if mutants::is_enabled(Mutant::TrustDamagedLog) {
-            return Ok(None);
-        }
         tracing::warn!(
-            "the last write to the log is incomplete or damaged, and was discarded. It may have been acknowledged, so this \
-             master compares its log with those of the others before it helps to elect a leader"
+            "the log has no end mark, so its last write may have been torn or damaged, and is discarded if so. This master \
+             compares its log with those of any other masters before it helps to elect a leader"
         );
         let stored = store.log_state().hard_state();
         let restored = HardState { term: promises.term, vote: promises.vote, ..stored.clone() };
@@ -132,6 +129,9 @@ impl Doubt {
     }
 
     fn may_elect(&self, candidate: Candidacy, raft: &Raft<impl Storage>) -> bool {
+        if mutants::is_enabled(Mutant::TrustDamagedLog) {
+            return true;
+        }
         if mutants::is_enabled(Mutant::DoubtForever) {
             return false;
         }
