@@ -137,6 +137,11 @@ fn orders_set_aside(shop: &Checkout<'_>, database: &str) -> anyhow::Result<Strin
         let copies = shop.cluster.get("/v1/volume-copies")?;
         Ok(copies["copies"][0]["id"].as_str().context("no copy")?.to_owned())
     })?;
+    wait_until("the notice", || {
+        let (_, status) = super::outcome(&mut shop.command("status"))?;
+        anyhow::ensure!(status.contains("`compose up` has replaced app.db"), "{status}");
+        Ok(())
+    })?;
     shop.run(&format!("volumes backup {copy} ../kept.tar"))?;
     shop.here(&format!("cd ..; tar -xf kept.tar; sqlite3 {database} {ORDERS}"))
 }

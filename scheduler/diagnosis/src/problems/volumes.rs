@@ -44,6 +44,10 @@ pub fn changed_files(state: &State, copies: &[SetAsideCopy], app: &str) -> Optio
     let own = copies.iter().filter(|copy| copy.owner_name() == app);
     let mut changed = own.filter_map(|copy| Some((copy, copy.stored.label.writes.as_ref()?)));
     let (copy, writes) = changed.next()?;
+    if state.shared_claim(app).is_some() && state.app_by_path(app).is_none() {
+        let paths = writes.paths.clone();
+        return Some(ProblemReason::ReplacedFiles { copy: copy.id(), paths, others: changed.count() });
+    }
     if let Some(until) = copy.stored.label.expires_at()
         && image_volumes::landing(state, copy).is_some()
     {

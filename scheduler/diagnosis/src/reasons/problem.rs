@@ -326,6 +326,13 @@ pub enum ProblemReason {
     )]
     ChangedFiles { copy: String, paths: Vec<String>, others: usize },
     #[error(
+        "`compose up` has replaced {}, and what tasks had written there is set aside{}; to do: fetch it with `clusterctl volumes \
+         backup {copy} {copy}.tar`, or delete it with `clusterctl volumes remove {copy}`",
+        .paths.join(", "),
+        more_copies(*.others)
+    )]
+    ReplacedFiles { copy: String, paths: Vec<String>, others: usize },
+    #[error(
         "what a task wrote to the VOLUME {path} of its image is set aside, at most until {until}{}; to do: if you need it, \
          `clusterctl volumes use {copy}` restarts the app with it, in a volume that lasts",
         more_copies(*.others)
