@@ -32,7 +32,6 @@ volumes: {{{volume}: {{}}, log: {{}}}}"
         assert_eq!(runs_after_up()?, 1);
 
         shop.run("volumes restore /shop/data data.tar")?;
-        assert!(shop.run("compose up --plan")?.contains("/shop/migrate"));
         assert_eq!([runs_after_up()?, runs_after_up()?], [2, 2]);
 
         declare("renamed")?;

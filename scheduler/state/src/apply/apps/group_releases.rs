@@ -25,7 +25,7 @@ impl ApplyContext<'_> {
         &mut self,
         mut change: GroupDeploy,
     ) -> Result<Outcome, RefusalReason> {
-        let (request, parts) = (change.release.take(), std::mem::take(&mut change.parts));
+        let (request, parts) = (change.release.take(), change.parts.clone());
         let is_return = change.request == GroupRequest::ReturnApps;
         let mut new_expiry = None;
         if let Some(lifetime) = request.as_ref().and_then(|request| request.lifetime) {
@@ -36,6 +36,7 @@ impl ApplyContext<'_> {
         let mut groups: BTreeSet<GroupId> =
             parts.jobs.iter().flat_map(|job| recording_groups(&job.id.path())).cold_collect();
         groups.extend(parts.returns_to.iter().map(|(group, _)| group.clone()));
+        groups.extend(parts.repeats.iter().flat_map(|app| recording_groups(app.as_str())));
         let adopted =
             Vec::from_iter(parts.jobs.iter().filter_map(|job| Some(self.state.job(&job.id)?.job.clone())));
         let outcome = self.with_parts(&parts, change, |context, change| {
