@@ -33,8 +33,10 @@ impl Lab {
         if !script.is_empty() {
             command.args(["--cpus=0.2", "--", script]);
         }
-        let ended =
-            command.env("CLUSTERCTL_TOKEN", token).stdin(File::open(self.cluster.path("input"))?).output()?;
+        if options.contains("--tty") {
+            command.stdin(File::open(self.cluster.path("input"))?);
+        }
+        let ended = command.env("CLUSTERCTL_TOKEN", token).output()?;
         ensure!(ended.status.code() == Some(code), "{line}: {ended:?}");
         let errors = if code == 0 { Vec::new() } else { ended.stderr };
         Ok(String::from_utf8([ended.stdout, errors].concat())?.trim().to_owned())

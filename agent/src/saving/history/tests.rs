@@ -99,7 +99,7 @@ fn a_file_that_is_not_written_again_costs_one_save_or_the_patience() {
 }
 
 #[test]
-fn a_counter_that_is_written_at_the_start_and_ends_each_save_causes_no_lag() {
+fn a_counter_that_is_written_at_the_start_and_ends_each_save_costs_only_the_first() {
     let mut program = Program::new();
     program.write(0, "step", 2);
     for round in 0..3 {
@@ -107,7 +107,8 @@ fn a_counter_that_is_written_at_the_start_and_ends_each_save_causes_no_lag() {
         assert_eq!(program.awaited().is_some(), round > 0);
         program.write(3_000, "optimizer", 100);
         program.write(1, "step", 2);
-        assert_eq!(program.awaited(), None);
+        // At first it looks like the beginning of a second save.
+        assert_eq!(program.awaited().is_some(), round == 0);
     }
 }
 
