@@ -66,7 +66,7 @@ pub fn expired(labels: &[CopyLabel], now: Timestamp, is_disk_short: bool) -> Vec
             found.push(position);
         } else {
             series
-                .entry((&key.owner, writes.task.container(), &writes.paths))
+                .entry((series_name(&key.owner), writes.task.container(), &writes.paths))
                 .or_default()
                 .push((position, ended));
         }
@@ -80,6 +80,17 @@ pub fn expired(labels: &[CopyLabel], now: Timestamp, is_disk_short: bool) -> Vec
         }
     }
     found
+}
+
+/// Returns an owner without the random number in the job of a `clusterctl run` without a name. The unnamed runs of a group then count
+/// as one job, and a script that starts many leaves few copies.
+fn series_name(owner: &str) -> &str {
+    let is_random =
+        |number: &str| number.len() == 32 && number.bytes().all(|digit| digit.is_ascii_hexdigit());
+    match owner.rsplit_once("/run-") {
+        Some((_, number)) if is_random(number) => &owner[..owner.len() - number.len()],
+        _ => owner,
+    }
 }
 
 /// Whether enough tasks have followed `task`, one after the other. `later` is in the order of their ends.
@@ -126,6 +137,15 @@ mod tests {
         let mut labels = vec![left_by("/db", 0, 60), left_by("/other", 60, 61)];
         labels.extend((0..8).map(|crash| left_by("/db", 70 + crash * 10, 71 + crash * 10)));
         assert_eq!(expired(&labels, Timestamp::default().plus_seconds(200), true), [2, 3, 4]);
+    }
+
+    #[test]
+    fn unnamed_runs_count_as_one_job() {
+        let run = |number: u64| left_by(&format!("files:/run-{number:032x}"), number * 10, number * 10 + 1);
+        assert_eq!(
+            expired(&Vec::from_iter((0..7).map(run)), Timestamp::default().plus_seconds(100), false),
+            [0, 1]
+        );
     }
 
     #[test]
