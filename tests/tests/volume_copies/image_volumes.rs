@@ -104,10 +104,7 @@ fn redis_without_a_volume_gets_its_keys_back_by_the_advice_and_keeps_them_from_t
     let status = site.run("status")?;
     let advice = status.split_once("`clusterctl volumes use ").context(status.clone())?.1;
     site.run(&format!("volumes use {}", advice.split('`').next().unwrap_or_default()))?;
-    wait_until("the key", || {
-        ensure!(redis("get order")? == "17");
-        Ok(())
-    })?;
+    assert_eq!(redis("get order")?, "17");
 
     // The file lacks the volume.
     let (is_ok, refusal) = outcome(&mut site.command(&["deploy", "app.json"]))?;

@@ -1,6 +1,7 @@
 //! Handlers of `/v1/volume-copies`: list the copies of volumes that are set aside, and use, download or delete one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::VolumeCopyList;
 use axum::http::StatusCode;
@@ -11,6 +12,7 @@ use serde_json::json;
 use spec::app::{App, AppUpdate, SharedVolume};
 use spec::task::volumes::VolumeKey;
 use state::{Command, Presence, PutApp, State, VolumeClaim, VolumeCommand, VolumeStep};
+use tokio::time::{Instant, sleep};
 use views::json::volumes::copy_info;
 
 use super::changes::{self, AppChanges};
@@ -19,6 +21,10 @@ use crate::context::ApiContext;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
+
+/// How long a request waits for an app to serve with its new volume, and the pause between two looks.
+const RESTART_PATIENCE: Duration = Duration::from_secs(45);
+const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
 /// `GET /v1/volume-copies`.
 pub(crate) async fn list(api: &ApiContext) -> ApiResult {
@@ -131,6 +137,13 @@ async fn use_as_new_volume(
     set_aside::restore(transfer, copy).await?;
     // The deployment that has left the data behind may still be in progress.
     changes::deploy(api, true, add_mount).await?;
+
+    // The client's next command expects the data.
+    let serves = || api.cluster.state().tasks_with_volumes(&claim).iter().any(|task| task.is_serving());
+    let deadline = Instant::now() + RESTART_PATIENCE;
+    while app.instances > 0 && !serves() && Instant::now() < deadline {
+        sleep(RESTART_PAUSE).await;
+    }
     volumes::describe(api, &claim, StatusCode::OK)
 }
 
