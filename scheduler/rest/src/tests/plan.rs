@@ -1,5 +1,7 @@
 //! Tests of `/v1/plan`: what a change would do, without doing it.
 
+use axum::body::Body;
+use axum::http::Request;
 use serde_json::{Value, json};
 use spec::wire::{AgentInfo, TaskState};
 use state::{Command, MasterInfo, SchedulingChange};
@@ -276,4 +278,32 @@ async fn the_editor_reads_yaml_and_the_rest_api_does_not() {
     for body in [text, r#"{"id": "/a", "cmd": "true",}"#] {
         master.call("POST", "/v2/apps", body).await.expect(400);
     }
+}
+
+#[tokio::test]
+async fn a_list_of_apps_is_refused_if_one_was_changed_created_or_removed_since_its_plan() {
+    let master = TestMaster::new(0).await;
+    master.app("/one", json!({})).await;
+    let list = json!([{"id": "/one", "cmd": "sleep 3000"}, {"id": "/two", "cmd": "sleep 3000"}]);
+    let planned = async || {
+        let plan = master.post("/v1/plan?partialUpdate=false&force=true", list.clone()).await;
+        let request = Request::builder().method("PUT").uri("/v2/apps?partialUpdate=false&force=true");
+        request.header("if-match", &plan.headers["etag"]).body(Body::from(list.to_string())).unwrap()
+    };
+
+    let request = planned().await;
+    master.put("/v2/apps/one?force=true", json!({"mem": 77})).await.expect(200);
+    master.send(request).await.expect(412);
+
+    let request = planned().await;
+    master.app("/two", json!({})).await;
+    master.send(request).await.expect(412);
+
+    let request = planned().await;
+    master.delete("/v2/apps/one").await.expect(200);
+    master.send(request).await.expect(412);
+
+    let request = planned().await;
+    master.app("/other", json!({})).await;
+    master.send(request).await.expect(200);
 }

@@ -146,7 +146,7 @@ fn links_are_followed_only_where_the_policy_trusts_them() {
 }
 
 #[test]
-fn what_cannot_be_brought_back_has_an_obstacle() {
+fn a_path_that_cannot_be_brought_back_has_an_obstacle() {
     let machine = Machine::new(&std::env::temp_dir());
     let (path, outer) = (&machine.place.path, &machine.place.trusted);
     symlink("/etc", outer.join("system")).unwrap();
