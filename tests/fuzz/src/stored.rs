@@ -34,6 +34,9 @@ pub(crate) fn log(payload: &[u8]) {
 fn is_written_whole(batch: &CommandEntry, level: FeatureLevel) -> bool {
     let is_known = |command: &Command| match command {
         _ if command.feature_level() > level => false,
+        Command::Report { reports, .. } if reports.iter().any(|report| report.is_cut_short) => {
+            level.reads_0_8()
+        }
         Command::Report { reports, .. } => reports
             .iter()
             .all(|report| level.since_0_3() || report.exit.is_none() && report.memory_kills == 0),

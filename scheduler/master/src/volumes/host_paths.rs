@@ -11,8 +11,7 @@ use spec::task::host_paths::{HostPathObstacle, HostPlace, is_of_system, overlap}
 use spec::task::volumes::VolumeKey;
 use state::feasibility::speaks;
 use state::{
-    Command, FeatureLevel, HostPathNote, Outcome, State, VolumeClaim, VolumeCommand, VolumeStep,
-    VolumeTransferKind,
+    Command, HostPathNote, Outcome, State, VolumeClaim, VolumeCommand, VolumeStep, VolumeTransferKind,
 };
 use transfer::{AgentCall, HostPathAction, HostPathCall, TransferBody, TransferError, TransferResult};
 
@@ -25,7 +24,7 @@ const ANSWER_BYTES_MAX: usize = 1024;
 
 /// Whether an agent, and all masters, can handle the directories of anchors.
 pub(super) fn are_known_to(state: &State, agent: &AgentId) -> bool {
-    state.feature_level() >= FeatureLevel::LEVEL_20
+    state.feature_level().reads_0_8()
         && state.agents.get(agent).is_some_and(|agent| speaks(&agent.info.version, HOST_PATHS_SINCE))
 }
 

@@ -83,7 +83,7 @@ impl RestrictedCluster {
             release.note.notices.clear();
         }
         if let Some(release) = &mut release
-            && level < state::FeatureLevel::LEVEL_20
+            && !level.reads_0_8()
         {
             release.note.repository.clear();
         }

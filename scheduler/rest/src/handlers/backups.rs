@@ -18,7 +18,7 @@ use spec::backups::{BackupSnapshot, BackupSubject, BackupTarget, DUMP_FILE};
 use spec::job::cron::Cron;
 use spec::limits::MIRROR_PAUSE_MILLIS_MAX;
 use spec::task::volumes::VolumeKey;
-use state::{BackupCommand, BackupSettings, Backups, Command, FeatureLevel, State, VolumeClaim, short_task};
+use state::{BackupCommand, BackupSettings, Backups, Command, State, VolumeClaim, short_task};
 use views::json::backups::{backup_info, backup_status, subject_info};
 
 pub(crate) use self::restore::restore;
@@ -143,7 +143,7 @@ pub(crate) async fn disable(api: &ApiContext) -> ApiResult {
     check_no_rehearsal(api)?;
     let command = match settings(api) {
         // The cluster keeps the way to the repository, so that its backups can be restored.
-        Ok(settings) if api.cluster.state().feature_level() >= FeatureLevel::LEVEL_20 => {
+        Ok(settings) if api.cluster.state().feature_level().reads_0_8() => {
             BackupCommand::Enable(Box::new(BackupSettings { is_off: true, ..settings }))
         }
         _ => BackupCommand::Disable,

@@ -427,7 +427,7 @@ pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
     let warning = if runs_saved_job { replacement_warning(api, request, &job) } else { None };
 
     let continues = only_failed || resumes.is_some();
-    let prefers_own_runs = continues && level >= state::FeatureLevel::LEVEL_20;
+    let prefers_own_runs = continues && level.reads_0_8();
     let run = RunRequest {
         job,
         is_attached,

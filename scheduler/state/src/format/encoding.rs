@@ -130,7 +130,7 @@ fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> 
         }
         Command::Report { agent, complete, reports } if tagged => {
             put(&(REPORT, agent, complete), out)?;
-            if level.takes_whole_reports() {
+            if level.reads_0_8() {
                 return put_records(reports, out);
             }
             put_records(&Vec::from_iter(reports.iter().map(|report| readable_at(level, report))), out)

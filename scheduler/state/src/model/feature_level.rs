@@ -98,8 +98,8 @@ impl FeatureLevel {
         self >= Self::LEVEL_19
     }
 
-    /// Whether masters read every field that agents of this release report. Only the encoding asks this.
-    pub(crate) fn takes_whole_reports(self) -> bool {
+    /// Whether masters read the commands and fields that 0.8 added. Code that writes a command asks this, and `apply` never does.
+    pub fn reads_0_8(self) -> bool {
         self >= Self::LEVEL_20
     }
 
