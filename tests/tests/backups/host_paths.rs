@@ -38,7 +38,7 @@ impl Site {
         for machine in 0..names.len() {
             site.run(machine, "mount -t tmpfs disk /srv")?;
         }
-        site.init(0..members, "")?;
+        site.init_with_names(0..members, "")?;
         fs::remove_file("/run/docker.sock")?;
         std::os::unix::fs::symlink(site.0.machines[0].docker_socket(), "/run/docker.sock")?;
         let programs = ["sh", "sleep", "cat", "sqlite3"].map(|name| docker::which(name).unwrap());
@@ -48,6 +48,21 @@ impl Site {
             "mkdir -p /var/lib/shop/db/inner /srv/files; ln -s files /srv/link; echo a > /srv/files/a",
         )?;
         Ok(site)
+    }
+
+    /// Like [`Self::init`], and each agent gets the name of its machine, to which Compose ties services.
+    fn init_with_names(&self, machines: Range<usize>, options: &str) -> anyhow::Result<()> {
+        let named = |machine: usize, line: String| {
+            let name = &self.0.machines[machine].name;
+            self.run(machine, &format!("unshare --uts sh -ec 'hostname {name}; clusterctl {line}'"))
+        };
+        let ip = self.0.machines[machines.start].ip;
+        let said = named(machines.start, format!("init --ip {ip} {options}"))?;
+        let token =
+            said.split_whitespace().find(|word| word.starts_with("gantry-master-")).context("no token")?;
+        machines
+            .skip(1)
+            .try_for_each(|machine| named(machine, format!("join {ip} --token {token}")).map(drop))
     }
 
     fn up(&self, project: &str) -> anyhow::Result<()> {
@@ -109,7 +124,7 @@ fn a_host_path_is_saved_and_restored_and_what_cannot_be_is_listed() -> anyhow::R
 
         site.run(0, "clusterctl backups restore /shop")?;
         site.assert_orders(0, "1")?;
-        let set_aside = "for it in $(find /var/lib/gantry -name orders.db); do sqlite3 $it 'select max(id) from orders'; done";
+        let set_aside = "for it in $(find /var/lib/gantry-agent -name orders.db); do sqlite3 $it 'select max(id) from orders'; done";
         assert!(site.run(0, set_aside)?.contains('2'));
         site.run(0, &format!("clusterctl volumes restore {ANCHOR} two.tar"))?;
         site.assert_orders(0, "1,2")?;
@@ -126,7 +141,7 @@ fn a_host_path_is_saved_and_restored_and_what_cannot_be_is_listed() -> anyhow::R
         site.run(0, "clusterctl backups run")?;
 
         site.0.destroy(0)?;
-        site.init(1..2, &format!("--restore {target}"))?;
+        site.init_with_names(1..2, &format!("--restore {target}"))?;
         site.assert_orders(1, "1,2")
     })
 }
@@ -162,7 +177,7 @@ fn a_sparse_file_is_restored_and_moved_to_a_disk_that_is_smaller_than_its_length
         for machine in 0..2 {
             site.run(
                 machine,
-                "mkdir /var/lib/gantry; mount -t tmpfs -o size=150m,mode=755 disk /var/lib/gantry",
+                "mkdir /var/lib/gantry-agent; mount -t tmpfs -o size=150m,mode=755 disk /var/lib/gantry-agent",
             )?;
         }
         site.init(0..2, "")?;
