@@ -128,7 +128,7 @@ pub fn fates_after_loss(
         let Some(entry) = state.app_by_path(name) else { continue };
         let mut left = state.data_places(&entry.app);
         left.retain(|place| place.gap.is_some_and(|gap| gap != ProtectionGap::NoData));
-        if !left.is_empty() {
+        if !left.is_empty() && *fate != (Fate::NoMirror { has_backup: false }) {
             let places = Vec::from_iter(left.into_iter().map(|place| place.name)).join(", ");
             *fate = Fate::LeavesData { fate: Box::new(fate.clone()), places };
         }

@@ -156,6 +156,15 @@ fn a_host_path_moves_and_fails_over_with_its_data() -> anyhow::Result<()> {
         site.run(0, &format!("clusterctl volumes move {ANCHOR} --to two"))?;
         site.assert_orders(1, "1")?;
         site.run(0, "test -s /var/lib/shop/db/orders.db")?;
+        let left = wait_until("the copy that was left", || {
+            let listed = site.run(0, "clusterctl volumes")?;
+            let row = listed.lines().find(|line| line.starts_with("copy-") && line.contains(ANCHOR));
+            row.and_then(|row| row.split(' ').next()).map(str::to_owned).with_context(|| listed.clone())
+        })?;
+        site.run(
+            0,
+            &format!("clusterctl volumes backup {left} left.tar; tar -tf left.tar | grep orders.db"),
+        )?;
 
         site.sql(0, "insert into orders values (2)")?;
         site.run(0, &format!("clusterctl volumes mirror {ANCHOR}"))?;

@@ -14,6 +14,15 @@ pub(super) fn pack(directory: &Path, out: &mut dyn Write) -> io::Result<()> {
     blobs::pack_tar(directory, out)
 }
 
+/// Like [`pack`], for a copy whose volume may be a directory of the machine.
+pub(super) fn pack_source(directory: &Path, source: &blobs::Source, out: &mut dyn Write) -> io::Result<()> {
+    let Some(graft) = source.graft() else { return pack(directory, out) };
+    // The copy of an anchor has one directory, which has its name.
+    let mut entries = fs::read_dir(directory)?.flatten();
+    let volume = entries.find(|entry| entry.path().is_dir()).ok_or(ErrorKind::NotFound)?;
+    blobs::pack_selection(&fs_tree::handle::path_of(graft), Path::new(&volume.file_name()), &|_| true, out)
+}
+
 /// Unpacks an archive into `directory`, which is empty and out of the reach of tasks. The archive must be complete, and have a
 /// directory for each of `names` and nothing beside them. After an error the directory is empty again, since tasks may need the
 /// space.

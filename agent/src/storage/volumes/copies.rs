@@ -109,7 +109,7 @@ impl Volumes {
     pub(crate) fn pack_copy(&self, directory: &Path, out: &mut dyn Write) -> io::Result<()> {
         self.exclusively(directory, || {
             self.replay(directory, &mut CopyProgress::default())?;
-            archive::pack(directory, out)
+            archive::pack_source(directory, &self.source_at(directory)?, out)
         })
     }
 
@@ -179,8 +179,7 @@ impl Volumes {
                 CopyFate::SetAside => {}
             }
             // A copy that cannot be read is listed too.
-            let usage =
-                ConfinedDir::open(directory).and_then(|copy| copy.disk_usage(u64::MAX)).unwrap_or_default();
+            let usage = self.usage_of(directory).unwrap_or_default();
             let written_at =
                 Timestamp::default().plus_seconds(usage.modified_seconds).min(system::clock::now());
             locked(&self.contents)

@@ -62,7 +62,11 @@ pub(crate) async fn answer(
                 .await?
         }
         CopyAction::Rename { to, names } => {
-            on_disk(&disk, move |disk| disk.volumes().rename_copy(&directory, &to, &names)).await?
+            let rename = move |disk: &DataDir| {
+                disk.volumes().rename_copy(&directory, &to, &names)?;
+                disk.volumes().pass_link_on(&directory, &to)
+            };
+            on_disk(&disk, rename).await?
         }
         CopyAction::Pack => {
             let archive = TransferBody::written_by(move |out| disk.volumes().pack_copy(&directory, out));

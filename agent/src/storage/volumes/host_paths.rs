@@ -19,18 +19,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blobs::Source;
+use fs_tree::confined_dir::DiskUsage;
+use fs_tree::handle::path_of;
 use serde::{Deserialize, Serialize};
 use spec::task::host_paths::{HostPathObstacle, HostPlace};
 use spec::task::volumes::VolumeKey;
-use spec::wire::volume_copies::CopyLabel;
+use spec::wire::volume_copies::{CopyLabel, ReleaseGround};
 use system::files;
 use tracing::info;
 use transfer::{HostPathAction, HostPathCall, TransferBody, TransferError, TransferResult};
 
 use self::directory::{HostDirectory, is_empty};
+use super::copies::read_label;
 use super::copy_calls::on_disk;
 use super::transfer_calls::check_exists;
 use super::{Volumes, check_not_superseded, locked};
+use crate::sandbox::ConfinedDir;
 use crate::storage::data_dir::DataDir;
 
 const EXTENSION: &str = "link";
@@ -120,6 +124,30 @@ impl Volumes {
         check_exists(&copy.volume())?;
         let handle = self.host_directory(&link.place)?.open()?;
         Ok(Source::grafted(&copy.directory, &copy.name, handle))
+    }
+
+    /// Like [`Self::source`], for a copy that is set aside. The files of one that tasks have left for another machine are still at
+    /// the path.
+    pub(super) fn source_at(&self, directory: &Path) -> io::Result<Source> {
+        match read_label(directory).key {
+            Some(key) if self.path(&key) == directory => self.source(&key),
+            _ => Ok(Source::from(directory)),
+        }
+    }
+
+    /// Measures the files of a copy, wherever they are.
+    pub(super) fn usage_of(&self, directory: &Path) -> io::Result<DiskUsage> {
+        let source = self.source_at(directory)?;
+        let files = source.graft().map_or_else(|| directory.to_owned(), |graft| path_of(graft).join("."));
+        ConfinedDir::open(&files)?.disk_usage(u64::MAX)
+    }
+
+    /// Gives a copy that has been renamed its link under the new key too.
+    pub(super) fn pass_link_on(&self, directory: &Path, to: &VolumeKey) -> io::Result<()> {
+        match read_link(directory)? {
+            Some(link) => self.anchor_copy(to)?.set_link(&link.place, link.files),
+            None => Ok(()),
+        }
     }
 
     /// Returns the link of a copy. While that stays the same, so does the place of its files.
@@ -231,6 +259,7 @@ impl Volumes {
                 _ if directory.is_empty()? => {}
                 _ => self.set_aside_with(owner, &copy.name, |volume| directory.move_to(volume, self))?,
             }
+            self.remove_hollow_copies(owner, copy, &place)?;
             info!(path = %place.path.display(), copy = %copy.directory.display(), "a copy takes the place of a host path");
             copy.set_link(&place, Whereabouts::Moving)?;
             directory.take_from(&copy.volume(), self)?;
@@ -238,6 +267,23 @@ impl Volumes {
 
         self.create_one(&copy.directory, &copy.name, None)?;
         copy.set_link(&place, Whereabouts::AtPath)
+    }
+
+    /// Removes the other copies of a volume whose files were at the path. Those are set aside by now, and the empty rest would
+    /// pass for whatever comes there next.
+    fn remove_hollow_copies(&self, owner: &str, arriving: &AnchorCopy, place: &HostPlace) -> io::Result<()> {
+        for link in self.entries_with(EXTENSION)? {
+            let other = AnchorCopy { directory: link.with_extension(""), name: arriving.name.clone() };
+            let is_of_volume = read_label(&other.directory).key.is_some_and(|key| key.owner == owner);
+            if is_of_volume
+                && other.link()?.is_some_and(|link| link.place.path == place.path)
+                && !other.is_waiting()?
+                && is_empty(&other.volume())?
+            {
+                self.release(&other.directory, ReleaseGround::Requested, None)?;
+            }
+        }
+        Ok(())
     }
 
     /// Gives the files at the path to the copy whose they are.

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use base::limits::MANIFEST_BYTES_MAX;
 use blobs::{BlockReader, BlockRef, BlockSource, Scan, ScanMode, Source, Tree, TreeEntryKind, WriteOptions};
-use fs_tree::handle::path_of;
 use spec::task::volumes::VolumeKey;
 use system::disk_space::DiskSpace;
 use system::files;
@@ -19,7 +18,6 @@ use transfer::{TransferBody, TransferError, TransferResult, VolumeAction, Volume
 use super::archive;
 use super::{Volumes, check_takes_passes, earlier_copy, locked};
 use crate::host::free_space::{SpaceGuard, SpaceNeed, check_space};
-use crate::sandbox::ConfinedDir;
 use crate::storage::data_dir::DataDir;
 
 /// How long the result of a call is kept for the next one. After that, all files are read again.
@@ -106,12 +104,7 @@ pub(crate) async fn answer(
         VolumeAction::Pack => {
             TransferBody::written_by(move |out| {
                 check_exists(&path)?;
-                match source.graft().zip(call.directory.shared_name()) {
-                    Some((directory, name)) => {
-                        blobs::pack_selection(&path_of(directory), Path::new(name), &|_| true, out)
-                    }
-                    None => archive::pack(&path, out),
-                }
+                archive::pack_source(&path, &source, out)
             })
             .started()
             .await?
@@ -132,11 +125,7 @@ pub(crate) async fn answer(
 /// Answers with the bytes that each of the copies in the body takes on disk; `null` for one that cannot be read.
 pub(crate) async fn measure(disk: Arc<DataDir>, body: TransferBody) -> TransferResult {
     let keys: Vec<VolumeKey> = body.into_json(LIST_BYTES_MAX).await?;
-    let used = move |key: &VolumeKey| {
-        let source = disk.volumes().source(key).ok()?;
-        let path = source.graft().map_or_else(|| disk.volumes().path(key), |graft| path_of(graft).join("."));
-        Some(ConfinedDir::open(&path).ok()?.disk_usage(u64::MAX).ok()?.bytes)
-    };
+    let used = move |key: &VolumeKey| Some(disk.volumes().usage_of(&disk.volumes().path(key)).ok()?.bytes);
     let bytes: Vec<Option<u64>> = blocking(move || Ok(keys.iter().map(used).collect())).await?;
     Ok(TransferBody::json(&bytes))
 }

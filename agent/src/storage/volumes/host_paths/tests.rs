@@ -34,6 +34,7 @@ impl Machine {
 
     fn create(&self, member: &str) -> PathBuf {
         self.volumes.create_one(&self.volumes.path(&key(member)), "host.db", None).unwrap();
+        self.volumes.label_for_task(&[key(member)]);
         self.volumes.path(&key(member)).join("host.db")
     }
 
@@ -95,6 +96,25 @@ fn a_restore_changes_places_with_the_path_and_a_launch_of_the_old_copy_undoes_th
 
     machine.volumes.remove(vec![key("old"), key("new")], None);
     assert_eq!(machine.at_path(), ["old"]);
+}
+
+#[test]
+fn a_copy_that_tasks_have_left_has_the_files_at_the_path_until_another_comes_there() {
+    let machine = Machine::new(&std::env::temp_dir());
+    machine.link(&machine.place.path, &[]);
+    let (left, mut archive) = (machine.volumes.path(&key("old")), Vec::new());
+    machine.volumes.pack_copy(&left, &mut archive).unwrap();
+    assert!(archive.windows(11).any(|bytes| bytes == b"host.db/old"));
+
+    fs::write(machine.create("new").join("new"), "rows").unwrap();
+    machine
+        .call("new", HostPathAction::Prepare { place: machine.place.clone(), may_be_empty: true })
+        .unwrap();
+    machine.launch("new");
+    assert_eq!(machine.at_path(), ["new"]);
+    let copies = machine.volumes.inventory(0.0).unwrap().copies;
+    let has_old = |name: &str| machine.volumes.root.join(name).join("host.db/old").exists();
+    assert!(!left.exists() && copies.iter().any(|copy| has_old(&copy.directory)));
 }
 
 #[test]
