@@ -98,8 +98,19 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
         let now = cluster.bus.now;
         cluster.bus.checks.fail(now, "panic", panic_text(&*panic).to_owned());
     }
+    report(cluster)
+}
+
+/// Runs only the cluster of a seed that has damaged logs and a cloned machine.
+pub fn run_mishaps(seed: u64) -> RunReport {
+    let mut cluster = SimCluster::new(seed, false);
+    workloads::mishaps::run(&mut cluster);
+    report(cluster)
+}
+
+fn report(cluster: SimCluster) -> RunReport {
     let failure = cluster.bus.checks.failure().cloned();
-    let bus = cluster.bus;
+    let SimCluster { seed, bus, .. } = cluster;
     RunReport { seed, hash: bus.trace.hash(), stats: bus.stats, failure, lines: bus.trace.into_lines() }
 }
 

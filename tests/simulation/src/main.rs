@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use simulation::{InvariantFailure, SimStats};
+use simulation::{InvariantFailure, RunReport, SimStats};
 
 /// Simulated masters allocate as much as real ones.
 #[global_allocator]
@@ -30,6 +30,9 @@ struct SimOptions {
     /// Run every mutant, or those whose name contains NAME, and print which invariant caught it.
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "")]
     mutants: Option<String>,
+    /// Run only the cluster with damaged logs and a cloned machine, which takes a fraction of the time.
+    #[arg(long, conflicts_with_all = ["seed", "mutants"])]
+    mishaps: bool,
     /// Number of threads.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
@@ -123,9 +126,11 @@ fn run_many(options: &SimOptions) -> ExitCode {
     };
     let seeds = options.seeds.unwrap_or(SEEDS_DEFAULT);
     let end = options.from + seeds;
+    let run: fn(u64) -> RunReport =
+        if options.mishaps { simulation::run_mishaps } else { |seed| simulation::run(seed, false) };
     std::thread::scope(|scope| {
         for _ in 0..options.jobs.max(1) {
-            scope.spawn(|| run_worker(&shared, end));
+            scope.spawn(|| run_worker(&shared, end, run));
         }
         progress(&shared, seeds);
     });
@@ -147,13 +152,13 @@ fn run_many(options: &SimOptions) -> ExitCode {
     }
 }
 
-fn run_worker(shared: &SharedProgress, end: u64) {
+fn run_worker(shared: &SharedProgress, end: u64, run: fn(u64) -> RunReport) {
     while !shared.stop.load(Ordering::Relaxed) {
         let seed = shared.next.fetch_add(1, Ordering::Relaxed);
         if seed >= end {
             break;
         }
-        let report = simulation::run(seed, false);
+        let report = run(seed);
         if let Some(failure) = report.failure {
             shared.stop.store(true, Ordering::Relaxed);
             if let Ok(mut first) = shared.failure.lock() {
