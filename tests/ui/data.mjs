@@ -170,3 +170,17 @@ export const pickBackup = withBackups('pair', async (page) => {
     });
   });
 });
+
+/** An app that was wiped and deployed again gets the data that it had some time ago. */
+export const restoreAfterWipe = withBackups('again', async (page) => {
+  await rest('POST', '/v2/apps', database('/again/db'));
+  await write((await tasksOf('/again/db'))[0], 'old');
+  await backUp('/again/db');
+  await clusterctl('remove', '/again/db', '--wipe');
+  await until('a new app', () => rest('POST', '/v2/apps', database('/again/db')));
+  await tasksOf('/again/db');
+  await page.goto('/ui/volumes');
+  await page.getByRole('link', { name: 'of an earlier volume' }).click();
+  await confirm(page, 'Restore as of a time', '/again/db (instance', { 'As of': '1ms' });
+  await expectRows('/again/db', 'old');
+});

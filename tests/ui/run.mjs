@@ -22,7 +22,7 @@ const FULL = [
   'drain', 'runJob', 'waitAtMaximum', 'runCommand', 'readEnded', 'manyTabs', 'manyLogs', 'missNothing', 'useRoutes', 'deployByForm',
   'useTerminal', 'keepSecret', 'addChannel', 'restoreBackup', 'rollBackProject', 'operateProject', 'browseMachines',
   'keepColleaguesChange', 'keepTypedText', 'downloadLog', 'recoverWithoutMirror', 'recoverWithMirror', 'pickBackup',
-  'setQuota', 'followLoad', 'finishOnce', 'loseMachine', 'lookAtAll', 'lookAtMany', 'loseLeader', 'signIn',
+  'restoreAfterWipe', 'setQuota', 'followLoad', 'finishOnce', 'loseMachine', 'lookAtAll', 'lookAtMany', 'loseLeader', 'signIn',
 ];
 
 const profile = await openProfile();

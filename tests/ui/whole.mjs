@@ -41,6 +41,7 @@ export const keepColleaguesChange = inNewProfile(async (page) => {
     await page.goto(DOCUMENT);
     await type(text, 'cpus: 0.1 -> 0.2');
     await press('Deploy');
+    await page.getByRole('button', { name: 'Replace it' }).waitFor();
     await act();
     const theirs = await rest('GET', '/v2/groups/team');
     await press('Replace it');

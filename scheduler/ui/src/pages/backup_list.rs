@@ -48,13 +48,14 @@ pub(super) fn page(context: &PageContext<'_>, name: &str) -> Page {
         None if name == "/" => "All backups".to_owned(),
         None => format!("Backups of {name}"),
     };
+    let owner = instance.map(|claim| claim.key().owner_id().to_owned());
     let url = format!("/ui/backup-list?name={}", segment(&name));
     let content = html! {
         (Masthead { crumb: html! { a href="/ui/backups" { "Backups" } }, ..Masthead::named(&title) })
         section data-key="backups" aria-label="Backups" {
             div data-key=(list_key(context, name)) data-own data-load-once=(url) { p.quiet { "Reading the repository..." } }
         }
-        p.command data-key="command" { code { "clusterctl backups list" @if name != "/" { " " (name) } } }
+        p.command data-key="command" { code { "clusterctl backups list" @if name != "/" { " " (owner.as_deref().unwrap_or(name)) } } }
     };
     Page::new(title, "app: job: agent:", content)
 }
@@ -85,7 +86,10 @@ pub fn backup_list(context: &PageContext<'_>, catalog: &BackupCatalog) -> String
 
     let columns = ["Time (UTC)", "Backup of", "Size", "ID", "Actions"].map(Text);
     let rows = listed.iter().take(ROWS_MAX).map(|backup| row(context, catalog, backup));
-    let offered = [restore_as_of(context, catalog, &listed), restore_elsewhere(catalog)];
+    let offered = match name_for_restore(context.state, catalog, &listed) {
+        Some(name) => [restore_as_of(context, catalog, name, &listed), restore_elsewhere(catalog, name)],
+        None => [None, None],
+    };
     let list = html! {
         (actions(context.principal, offered.iter().flatten()))
         (table(&columns, rows))
@@ -225,14 +229,36 @@ fn with_option(action: Action, name: &str, value: &str) -> Action {
     Action { url, command: format!("{} --{name} {value}", action.command), ..action }
 }
 
+/// Returns the name by which the masters find the listed backups. A new instance has none of its own, and those of its app are meant
+/// only if they are of one earlier instance: otherwise a person has to pick one.
+fn name_for_restore<'a>(
+    state: &State,
+    catalog: &'a BackupCatalog,
+    listed: &[&'a BackupSnapshot],
+) -> Option<&'a str> {
+    let [claim] = &catalog.volumes[..] else { return Some(&catalog.name) };
+    let own = BackupSubject::Volume(claim.key());
+    if claim.shared_id().is_some() || listed.iter().any(|backup| backup.subject == own) {
+        return Some(&catalog.name);
+    }
+    let instances = state.volumes.keys().filter(|key| key.owner_id() == own.name()).count();
+    let subjects = listed.iter().map(|backup| &backup.subject);
+    let earlier = BTreeSet::from_iter(subjects.filter(|subject| subject.kind() == "volume"));
+    if instances > 1 || earlier.len() > 1 {
+        return None;
+    }
+    earlier.first().copied().map(BackupSubject::name)
+}
+
 /// Returns the action that restores all that the name stands for as of a time, if one restore can do that.
 fn restore_as_of(
     context: &PageContext<'_>,
     catalog: &BackupCatalog,
+    name: &str,
     listed: &[&BackupSnapshot],
 ) -> Option<Action> {
     const LABEL: &str = "Restore as of a time";
-    let (state, name) = (context.state, &catalog.name);
+    let state = context.state;
     let volumes = Vec::from_iter(catalog.volumes.iter().map(AsRef::<VolumeClaim>::as_ref));
     let is_shared =
         |it: &BackupSnapshot| matches!(&it.subject, BackupSubject::Volume(key) if key.shared_id().is_some());
@@ -242,13 +268,13 @@ fn restore_as_of(
         if !is_gone || !listed.iter().any(|backup| is_shared(backup)) {
             return None;
         }
-        let step = RecoveryStep::Restore { names: vec![name.clone()], to: None };
+        let step = RecoveryStep::Restore { names: vec![name.to_owned()], to: None };
         let effect = format!(
             "Creates the shared volumes of {name} with their last backups up to this time. No data is replaced."
         );
         action_of(LABEL, effect, &[step]).overriding_protection(state, name)
     } else if volumes.len() == 1 || volumes.iter().all(|claim| claim.shared_id().is_some()) {
-        replacing(context, LABEL, &volumes, vec![name.clone()], "the last backup up to this time")
+        replacing(context, LABEL, &volumes, vec![name.to_owned()], "the last backup up to this time")
     } else {
         return None;
     };
@@ -256,13 +282,13 @@ fn restore_as_of(
 }
 
 /// Returns the action that gives another volume a backup of the only one that the name stands for.
-fn restore_elsewhere(catalog: &BackupCatalog) -> Option<Action> {
+fn restore_elsewhere(catalog: &BackupCatalog, name: &str) -> Option<Action> {
     let [claim] = &catalog.volumes[..] else { return None };
     let effect = format!(
         "The data of the app or volume that you name is replaced, and set aside. {} stays as it is.",
         claim.key().owner_id()
     );
-    let step = RecoveryStep::Restore { names: vec![catalog.name.clone()], to: None };
+    let step = RecoveryStep::Restore { names: vec![name.to_owned()], to: None };
     let mut action = action_of("Restore into another volume", effect, &[step]);
     action.command += " --into {into}";
     let into = ActionField::new(
