@@ -289,11 +289,16 @@ impl Checkpoints<'_> {
         let history = &seen.history;
         let is_killed = exit.out_of_memory || exit.code == Some(KILLED);
         let own_end_after = if is_killed { None } else { self.saver.signalled_at.get().copied() };
+        let is_abrupt = is_killed || own_end_after.is_none() && exit.code > Some(SIGNAL_BASE);
 
         let lag = match own_end_after {
             Some(signalled_at) if exit.code == Some(0) => history.lag_from_before(signalled_at, at),
             Some(signalled_at) => history.lag_after_signal(signalled_at, at),
-            None => history.lag(at),
+            None if is_abrupt => history.lag(at),
+            None => {
+                let of_workdir = self.watcher.workdir.as_ref().map(|workdir| workdir.inputs.clone());
+                history.lag_of_own_files(&of_workdir.unwrap_or_default().or(&self.watcher.inputs), at)
+            }
         };
         if let Some(lag) = lag {
             return Some(lag.to_string());
@@ -302,7 +307,6 @@ impl Checkpoints<'_> {
         if exit.code == Some(0) {
             return None;
         }
-        let is_abrupt = is_killed || own_end_after.is_none() && exit.code > Some(SIGNAL_BASE);
         let incomplete = if is_abrupt { history.cut_short(at) } else { history.emptied(at) };
         incomplete.map(|path| format!("{} is incomplete", path.display()))
     }

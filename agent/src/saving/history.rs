@@ -161,6 +161,14 @@ impl SaveHistory {
         self.find_lag(now, |_, _| true)
     }
 
+    /// Like [`Self::lag`], for a program that has failed by itself. It has never written its `inputs`, and may never do so. To wait
+    /// for them would keep a program that saves once in each attempt from ever advancing.
+    pub(super) fn lag_of_own_files(&self, inputs: &FileListing, now: Duration) -> Option<Lag> {
+        self.find_lag(now, |_, awaited| {
+            !inputs.get(&awaited.path).is_some_and(|input| input.is_copied_as(&awaited.version))
+        })
+    }
+
     /// Like [`Self::lag`], for a program that has succeeded after a signal. What it has begun to write since then is a save that it has
     /// finished, whichever files that has.
     pub(super) fn lag_from_before(&self, signalled_at: Duration, now: Duration) -> Option<Lag> {
