@@ -23,7 +23,7 @@ const MXNET: PythonEnv = PythonEnv {
 
 /// The programs come first, since they have to be dropped before their cluster.
 struct SharedMachines {
-    _programs: [Daemon; 3],
+    programs: [Daemon; 3],
     cluster: ProcessCluster,
     ingress: SocketAddr,
     /// Tasks may write here.
@@ -42,7 +42,7 @@ impl SharedMachines {
         cluster.use_other_ports()?;
         let second = cluster.agent_with("agent-2", "process", &[])?;
         cluster.wait_for_agents(2)?;
-        Ok(Self { _programs: [master, first, second], cluster, ingress, files })
+        Ok(Self { programs: [master, first, second], cluster, ingress, files })
     }
 
     fn run(&self, code: i32, line: &str) -> anyhow::Result<String> {
@@ -204,6 +204,29 @@ fn the_results_and_the_output_of_instances_that_a_run_has_given_up_are_collected
         }
     }
     ensure!(machines.run(0, "attach train")?.contains("worker-3 | 4"));
+    Ok(())
+}
+
+#[test]
+fn instances_that_were_lost_with_their_machine_are_collected_from_their_checkpoints() -> anyhow::Result<()> {
+    let mut machines = SharedMachines::start()?;
+    let script = "mkdir -p ckpt out; [ $GANTRY_SIZE = 4 ] || exit 0; echo done > out/part-$GANTRY_RANK; exec sleep 600";
+    let options = "--instances 1:4 --cpus 2 --checkpoint ckpt --checkpoint-interval 1s --collect out";
+    machines.run(0, &format!("run --name embed --detach {options} -- ! {script}"))?;
+    let started = machines.cluster.get("/v1/jobs/embed/runs")?;
+    let results = format!("/v1/jobs/embed/runs/{}/results", started[0]["id"].as_str().context("no run")?);
+    wait_for("four checkpoints", || {
+        Ok(machines.cluster.get(&results)?["checkpoints"].as_array().is_some_and(|all| all.len() == 4))
+    })?;
+    machines.programs[2].kill()?;
+    wait_until("the loss", || machines.run(0, "agents off agent-2"))?;
+    machines.run(0, "attach embed")?;
+
+    machines.run(0, "collect embed")?;
+    for rank in 0..4 {
+        let path = format!("worker-{rank}/out/part-{rank}");
+        assert_eq!(fs::read_to_string(machines.cluster.path(&path)).context(path)?, "done\n");
+    }
     Ok(())
 }
 

@@ -109,7 +109,7 @@ impl RepeatGuard {
         }
         let event = self.eviction.as_deref().unwrap_or("interrupted");
         Some(format!(
-            "the output is incomplete: the run was {event} after a part had gone into a file or pipe"
+            "the output is incomplete: after a part had gone into a file or pipe, the run was {event}"
         ))
     }
 }

@@ -349,7 +349,7 @@ impl RunPrinter<'_> {
         }
         let advice =
             if self.is_of_slurm { "" } else { ". With --retries, a run starts again and repeats its output" };
-        Err(MustStop(format!("{breach}, so it is stopped{advice}")).into())
+        Err(MustStop(format!("{breach}. It is stopped{advice}")).into())
     }
 
     /// Queues the tasks of the run until it has ended. Returns whether all were found.
