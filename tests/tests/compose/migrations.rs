@@ -22,7 +22,7 @@ volumes: {{{volume}: {{}}, log: {{}}}}"
             fs::write(shop.directory.join("compose.yaml"), text)
         };
         let runs_after_up = || {
-            shop.run("compose up --start-empty")?;
+            shop.run("compose up --override-protection")?;
             anyhow::Ok(shop.there("/shop/web", "cat /log/runs")?.matches("ran").count())
         };
 
