@@ -38,7 +38,7 @@ impl Site {
         for machine in 0..names.len() {
             site.run(machine, "mount -t tmpfs disk /srv")?;
         }
-        site.init_with_names(0..members, "")?;
+        site.init(0..members, "")?;
         fs::remove_file("/run/docker.sock")?;
         std::os::unix::fs::symlink(site.0.machines[0].docker_socket(), "/run/docker.sock")?;
         let programs = ["sh", "sleep", "cat", "sqlite3"].map(|name| docker::which(name).unwrap());
@@ -48,21 +48,6 @@ impl Site {
             "mkdir -p /var/lib/shop/db/inner /srv/files; ln -s files /srv/link; echo a > /srv/files/a",
         )?;
         Ok(site)
-    }
-
-    /// Like [`Self::init`], and each agent gets the name of its machine, to which Compose ties services.
-    fn init_with_names(&self, machines: Range<usize>, options: &str) -> anyhow::Result<()> {
-        let named = |machine: usize, line: String| {
-            let name = &self.0.machines[machine].name;
-            self.run(machine, &format!("unshare --uts sh -ec 'hostname {name}; clusterctl {line}'"))
-        };
-        let ip = self.0.machines[machines.start].ip;
-        let said = named(machines.start, format!("init --ip {ip} {options}"))?;
-        let token =
-            said.split_whitespace().find(|word| word.starts_with("gantry-master-")).context("no token")?;
-        machines
-            .skip(1)
-            .try_for_each(|machine| named(machine, format!("join {ip} --token {token}")).map(drop))
     }
 
     fn up(&self, project: &str) -> anyhow::Result<()> {
@@ -141,7 +126,7 @@ fn a_host_path_is_saved_and_restored_and_what_cannot_be_is_listed() -> anyhow::R
         site.run(0, "clusterctl backups run")?;
 
         site.0.destroy(0)?;
-        site.init_with_names(1..2, &format!("--restore {target}"))?;
+        site.init(1..2, &format!("--restore {target}"))?;
         site.assert_orders(1, "1,2")
     })
 }
@@ -150,10 +135,11 @@ fn a_host_path_is_saved_and_restored_and_what_cannot_be_is_listed() -> anyhow::R
 fn a_host_path_moves_and_fails_over_with_its_data() -> anyhow::Result<()> {
     in_namespace(|scratch| {
         let site = Site::with_host_paths(scratch, &["one", "two"], 2)?;
+        let other = site.0.machines[1].ip;
         site.up(PROJECT)?;
         site.sql(0, "create table orders (id); insert into orders values (1)")?;
 
-        site.run(0, &format!("clusterctl volumes move {ANCHOR} --to two"))?;
+        site.run(0, &format!("clusterctl volumes move {ANCHOR} --to {other}"))?;
         site.assert_orders(1, "1")?;
         site.run(0, "test -s /var/lib/shop/db/orders.db")?;
         let left = wait_until("the copy that was left", || {
@@ -169,7 +155,7 @@ fn a_host_path_moves_and_fails_over_with_its_data() -> anyhow::Result<()> {
         site.sql(0, "insert into orders values (2)")?;
         site.run(0, &format!("clusterctl volumes mirror {ANCHOR}"))?;
         wait_until("a mirror", || {
-            let forecast = site.run(0, "clusterctl machines forecast two")?;
+            let forecast = site.run(0, &format!("clusterctl machines forecast {other}"))?;
             ensure!(forecast.contains("fail over") && !forecast.contains("no mirror"), "{forecast}");
             Ok(())
         })?;

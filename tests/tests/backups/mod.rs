@@ -31,8 +31,7 @@ const PROJECT: &str = r#"
 name: shop
 x-service: &service
   image: gantry-test/backups
-  command: [sleep, "1000"]
-  stop_grace_period: 1s
+  command: [sh, -c, "trap exit TERM; sleep 1000 & wait"]
   deploy: {update_config: {monitor: 0s}}
 services:
   db:
