@@ -1,7 +1,9 @@
 //! Creates the first master of a lost cluster from the repository of its scheduled backups.
 
 use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use backups::{Repository, Watch};
@@ -9,11 +11,14 @@ use base::cold::ColdCollect;
 use base::time::Timestamp;
 use commands::backup_target;
 use commands::output::terminal;
-use master::backup::BackupHeader;
+use master::backup::{BackupHeader, BackupReader};
 use master::recovery::{self, NewCluster, RestoredKeys};
 use master::volumes::backups::{RestoreMode, restored_cluster};
 use spec::backups::{BackupSnapshot, BackupSubject, KEYS_FILE, STATE_FILE};
-use state::correct_dates;
+use state::{State, correct_dates};
+
+/// Time for a machine of the lost cluster to show that it still runs.
+const SURVIVOR_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Returns the mode that the flags `--rehearse` and `--state-only` choose.
 pub fn mode(rehearses: bool, is_state_only: bool) -> RestoreMode {
@@ -70,9 +75,36 @@ pub fn restore(
             format!("cannot read the backup of {}; --at takes an earlier one", snapshot.at)
         })?;
     }
+    if mode == RestoreMode::LostCluster {
+        let [state, _] = &files;
+        check_machines_are_gone(&BackupReader::open(state.as_slice())?.into_state()?)?;
+    }
     let (backup, keys) = restored_cluster(&snapshot, files, target, &password, at.is_some(), mode)?;
     let epoch_min = epoch_min.max(recovery::epoch_at(system::clock::now()));
     Ok(recovery::restore(backup.as_slice(), dir, name, epoch_min, RestoredKeys::Known(keys))?)
+}
+
+/// Refuses to put backups in the place of volumes whose machines still run, since those have newer data.
+fn check_machines_are_gone(state: &State) -> anyhow::Result<()> {
+    let holders = state.volumes.values().filter_map(|claim| state.agents.get(&claim.agent));
+    let mut machines: BTreeMap<_, _> =
+        holders.map(|agent| (agent.info.ip, &agent.info.hostname)).cold_collect();
+    // Such an address was that of the old machine only there.
+    machines.retain(|ip, _| !ip.is_loopback());
+    let survivors = std::thread::scope(|scope| {
+        let probes = Vec::from_iter(machines.into_iter().map(|(ip, name)| {
+            let agent = SocketAddr::new(ip, agent::options::TRANSFER_PORT);
+            scope.spawn(move || TcpStream::connect_timeout(&agent, SURVIVOR_PATIENCE).map(|_| name.as_str()))
+        }));
+        Vec::from_iter(probes.into_iter().filter_map(|probe| probe.join().ok()?.ok()))
+    });
+    ensure!(
+        survivors.is_empty(),
+        "an agent still runs on {}, whose volumes are newer than their backups. To go on with those volumes, add --state-only. \
+         To replace them with the backups, turn those machines off first",
+        survivors.join(", ")
+    );
+    Ok(())
 }
 
 fn choose(mut snapshots: Vec<BackupSnapshot>, at: Option<Timestamp>) -> anyhow::Result<BackupSnapshot> {

@@ -226,10 +226,9 @@ fn a_rehearsal_acts_on_nothing_and_a_lost_master_returns_to_the_data_of_its_agen
         let (name, data) = (site.0.machines[0].ip, "/var/lib/gantry");
         let master = r"$(ss -Hltnp sport = :5050 | sed 's/.*pid=\([0-9]*\).*/\1/')";
         site.run(0, &format!("kill -9 {master}; sleep 1; find {data}/ -mindepth 1 -delete"))?;
-        site.run(
-            0,
-            &format!("clusterctl masters restore {target} --state-only --name {name} --data-dir {data}"),
-        )?;
+        let restore = format!("clusterctl masters restore {target} --name {name} --data-dir {data}");
+        assert_fails(site.run(0, &restore), "add --state-only");
+        site.run(0, &format!("{restore} --state-only"))?;
         site.run(0, "systemctl enable --now gantry-master")?;
         wait_until("the database", || site.exec(0, "true"))?;
         assert_eq!(site.exec(0, "cat /data/rows")?, "first\nlate\n");
