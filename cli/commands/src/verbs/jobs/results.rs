@@ -245,6 +245,11 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
     let is_active = !run.id.is_empty() && run.completed_at.is_none();
     ensure!(!args.delete || !is_active, "{id} has not ended, so its results cannot be deleted yet");
     saved.failure.iter().for_each(|failure| terminal::print_error(failure));
+    if matches!(run.status(), RunPhase::Failed | RunPhase::Stopped) {
+        terminal::print_error(&format!(
+            "{id} has not succeeded, so this is only what it had written by then"
+        ));
+    }
     let mut collection = Collection::new(master, &args.to, files.has_several());
     let is_only_result = saved.paths.is_empty() && args.paths.is_empty() && !is_active;
     let checkpoint = saved
