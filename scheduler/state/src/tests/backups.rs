@@ -88,6 +88,11 @@ pub(super) fn use_host_path(test: &mut TestState) {
     note_obstacle(test, None);
 }
 
+pub(super) fn use_backups_that_are_off(test: &mut TestState) {
+    let settings = BackupSettings { repository: "r".into(), is_off: true, ..BackupSettings::default() };
+    test.run(Command::Backup(BackupCommand::Enable(Box::new(settings))));
+}
+
 const ANCHOR: &str = "/site/host.srv--db";
 
 fn note_obstacle(test: &mut TestState, obstacle: Option<HostPathObstacle>) {

@@ -86,8 +86,19 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
     }
     if level >= FeatureLevel::LEVEL_20 {
         super::backups::use_host_path(&mut test);
+        super::whole_releases::use_repository(&mut test);
+        use_forced_stop(&mut test);
+        let request = RunRequest { prefers_own_runs: true, ..RunRequest::of(job_id("spare")) };
+        test.run_job(request.into());
+        super::backups::use_backups_that_are_off(&mut test);
     }
     test
+}
+
+fn use_forced_stop(test: &mut TestState) {
+    test.deploy(vec![app("/slow", json!({}))]);
+    let task = test.place("/slow", 0, &[31_078]).remove(0);
+    test.report(TaskReport { is_cut_short: true, ..test.task_report(&task, 1, TaskState::Killed) });
 }
 
 fn use_restart_in_place(test: &mut TestState) {
@@ -274,6 +285,13 @@ fn check_added_fields(state: &State, level: FeatureLevel) {
     let mut failures = state.apps.values().flat_map(|entry| entry.failures.iter());
     let mut policies = state.access.policies.values();
     for (field, is_filled, is_known) in [
+        ("forced_stop", state.apps.values().any(|entry| entry.forced_stop.is_some()), level.reads_0_8()),
+        (
+            "repository",
+            state.volumes.values().any(|claim| !claim.copies.repository.is_empty()),
+            level.reads_0_8(),
+        ),
+        ("is_off", state.backups.as_ref().is_some_and(|backups| backups.settings.is_off), level.reads_0_8()),
         ("earlier_stable", !web.earlier_stable.is_empty(), true),
         ("delay_grown_at", web.delay.is_some_and(|delay| is_set(delay.grown_at)), true),
         ("delay_begun_at", web.delay.is_some_and(|delay| is_set(delay.begun_at)), true),

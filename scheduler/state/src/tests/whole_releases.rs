@@ -103,6 +103,31 @@ pub(super) fn use_whole_releases(test: &mut TestState) {
     test.run(Command::StartScheduled { app: AppId::parse("/shop/nightly").unwrap(), planned_until });
 }
 
+/// Deploys a group from a repository, repeats its app, and removes it again. Its volume remembers the repository.
+pub(super) fn use_repository(test: &mut TestState) {
+    let volume = spec::task::volumes::VolumeKey::first_of_shared("/blog/data");
+    let step = crate::VolumeStep::Create { on: test.agent(0) };
+    test.run(Command::Volume(crate::VolumeCommand { volume, id: 0, step }));
+    let blog = GroupId::parse("/blog").unwrap();
+    let note = ReleaseNote { repository: "first-commit".into(), ..ReleaseNote::default() };
+    let change = |test: &mut TestState, apps| GroupDeploy {
+        deploy: Deploy { force: true, ..test.change(apps) },
+        request: GroupRequest::Apps,
+        address: GroupId::root(),
+        if_match: None,
+        release: Some(ReleaseRequest { note: note.clone(), lifetime: None }),
+        parts: ReleaseParts::default(),
+    };
+    for repeats in [vec![], vec![id("/blog/migrate")]] {
+        let change = change(test, vec![app("/blog/migrate", json!({}))]);
+        let parts = ReleaseParts { repeats, ..ReleaseParts::default() };
+        assert!(matches!(send(test, GroupDeploy { parts, ..change }), Outcome::Deployed { .. }));
+    }
+    let removal =
+        GroupDeploy { request: GroupRequest::Remove { group: blog }, release: None, ..change(test, vec![]) };
+    assert!(matches!(send(test, removal), Outcome::Deployed { .. }));
+}
+
 #[test]
 fn a_release_that_is_refused_at_its_last_part_changes_nothing() {
     let mut test = TestState::new(0);
