@@ -12,7 +12,7 @@ mkfifo idle
 exec 3<>idle
 
 [ "$(srun wc -l <three)" = 3 ]
-srun cat <large | cmp - large
+[ "$(srun cat <large | cksum)" = "$(cksum <large)" ]
 [ "$({ echo 1; sleep 1; echo 2; } | srun -N 2 wc -l | xargs)" = '2 2' ]
 [ "$(yes | srun head -n 1)" = y ]
 [ "$(srun echo idle <&3)" = idle ]
