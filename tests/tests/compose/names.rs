@@ -69,7 +69,7 @@ fn a_project_is_named_after_a_link_and_keeps_an_earlier_name() -> anyhow::Result
             home.command("compose --project-directory current down"),
         ] {
             let said = failing(&mut command)?;
-            assert!(said.contains("compose -p 20270107"), "{said}");
+            assert!(said.contains("`-p 20270107`"), "{said}");
         }
 
         succeeding(&mut in_shell("current", "compose -p 20270107 down -v"))?;

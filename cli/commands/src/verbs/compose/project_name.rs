@@ -45,7 +45,7 @@ fn check_repository(name: &str, directory: &Path, known: &ReleaseList) -> anyhow
         !Repository::around(directory).is_unrelated_to(known),
         "the project {name} is named after its directory, and the cluster has one of that name from another Git repository{}. \
          Nothing was changed. Give yours a name of its own with `-p NAME`, or with `name:` in its file. If you mean the deployed \
-         one, use `clusterctl compose -p {name}`",
+         one, add `-p {name}`",
         last.unwrap_or_default()
     );
     Ok(())
@@ -72,7 +72,7 @@ async fn check_other_names(master: &MasterClient, name: &str, directory: &Path) 
     if let Some(other) = deployed.iter().rfind(is_meant) {
         bail!(
             "the project is called {name} here, but through a symbolic link it seems to be deployed as {other}, with volumes of its \
-             own. Nothing was changed. To go on with that one, use `clusterctl compose -p {other}`, or put `name: \"{other}\"` into \
+             own. Nothing was changed. To go on with that one, add `-p {other}`, or put `name: \"{other}\"` into \
              the file. `clusterctl compose -p {name} up` starts a new one"
         );
     }
