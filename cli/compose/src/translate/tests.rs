@@ -263,8 +263,8 @@ fn services_that_share_storage_share_their_constraints() {
 
 #[test]
 fn a_host_path_can_be_left_out_of_backups() {
-    let text = "services:\n  a: {image: x, volumes: [{type: bind, source: /srv/a, target: /a, x-backup: false}, 'b:/b', '/srv/c:/c']}\n\
-                volumes: {b: {x-backup: false, driver_opts: {type: none, o: 'bind,rw', device: /srv/b}}}\n";
+    let text = "services:\n  a: {image: x, volumes: [{type: bind, source: /srv/a, target: /a, x-backup: false}, 'db:/b', '/srv/c:/c']}\n\
+                volumes: {db: {x-backup: false, driver_opts: {type: none, o: 'bind,rw', device: /srv/b}}}\n";
     assert_eq!(json!(translated(text).apps)["a"]["backupExclude"], json!(["host.srv--a", "host.srv--b"]));
 }
 

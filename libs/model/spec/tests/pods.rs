@@ -143,7 +143,7 @@ fn the_instance_has_what_all_containers_need() {
     let app = created(&kiosk());
     assert_eq!((app.cpus, app.mem, app.disk, app.instances), (0.3, 532.0, 10.0, 3));
     assert_eq!(app.resource_limits.as_ref().unwrap().mem, Some(Limit::Amount(696.0)));
-    assert_eq!(app.task_kill_grace_period_seconds, Some(8));
+    assert_eq!(app.task_kill_grace_period_seconds, Some(30), "one container writes to a volume");
     let ports: Vec<_> = app.ports().iter().map(|port| (port.name.unwrap(), port.host)).collect();
     assert_eq!(ports, [("http", HostPort::Fixed(8080)), ("stats", HostPort::Dynamic)]);
     let checks: Vec<_> = app.health_checks.iter().map(|check| (check.protocol, check.port_index)).collect();

@@ -263,7 +263,7 @@ mod tests {
     #[test]
     fn placement_knows_which_protocol_an_agent_speaks() {
         for spoken in VERSION_MIN..=VERSION {
-            let mut hello = hello_of(spoken, "0.7.0");
+            let mut hello = hello_of(spoken, env!("CARGO_PKG_VERSION"));
             add_older_protocol(&mut hello);
             for required in VERSION_MIN..=VERSION {
                 let version = &hello.info.version;

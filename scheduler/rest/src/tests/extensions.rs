@@ -71,7 +71,8 @@ async fn a_definition_that_is_read_and_written_back_keeps_the_extensions() {
     master.post("/v2/apps", database()).await.expect(201);
     let mut expected = definition(&master, "?extensions=true").await;
 
-    let writes: [(&str, fn(Value) -> Value); 5] = [
+    type Edit = fn(Value) -> Value;
+    let writes: [(&str, Edit); 5] = [
         ("/v2/groups/shop?force=true", |app| json!({"apps": [app]})),
         ("/v2/groups?force=true", |app| json!({"groups": [{"id": "/shop", "apps": [app]}]})),
         ("/v2/apps/shop/db?force=true&partialUpdate=false", |app| app),

@@ -272,7 +272,7 @@ async fn the_plan_of_a_set_finds_each_rejected_definition_and_changes_nothing() 
 async fn the_editor_reads_yaml_and_the_rest_api_does_not() {
     let (master, text) = (TestMaster::new(0).await, "id: /a\nmem: 1G\n");
     let read = master.post("/ui/definition", json!({"text": text})).await.expect(200);
-    assert_eq!(read, json!({"definition": r#"{"id":"/a","mem":1024}"#, "warnings": []}));
+    assert_eq!(read, json!({"definition": r#"{"id":"/a","mem":1024}"#}));
     let wrong = master.post("/ui/definition", json!({"text": "id: /a\nmem: lots\n"})).await.expect(422);
     assert_eq!(wrong["line"], 2);
     for body in [text, r#"{"id": "/a", "cmd": "true",}"#] {
