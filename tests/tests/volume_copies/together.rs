@@ -82,7 +82,8 @@ fn the_volumes_of_a_project_switch_together_and_a_stopped_service_stays_stopped(
     fs::write(cluster.path("compose.yaml"), PROJECT.replace("IMAGE", &image.0).replace("seen:", "renamed:"))?;
     let planned =
         cluster.clusterctl(&["compose", "up", "--plan"])?.current_dir(cluster.dir.path()).output()?;
-    assert!(String::from_utf8_lossy(&planned.stderr).contains("That stays in /shop/seen"), "{planned:?}");
+    let said = String::from_utf8_lossy(&planned.stderr);
+    assert!(said.contains("lacks the volume /shop/seen that has its data"), "{planned:?}");
     fs::write(cluster.path("compose.yaml"), PROJECT.replace("IMAGE", &image.0))?;
     let down = cluster.clusterctl(&[])?;
     let mut at_terminal = std::process::Command::new("sh");
