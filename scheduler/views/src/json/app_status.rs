@@ -134,8 +134,16 @@ pub(super) fn waits_of_app(
 /// Returns warnings about tasks that may run differently than they seem to.
 pub(super) fn task_warnings(state: &State, entry: &AppEntry, measured: &MeasuredAgents) -> Vec<String> {
     let mut warnings = input_warnings(state, entry);
-    let changed = diagnosis::problems::changed_files(state, &measured.set_aside, entry.app.id.as_str());
-    warnings.extend(changed.map(|reason| reason.to_string()));
+    // The copy of a task that the last change has ended is listed a moment later. Until then an older one would pass for the newest.
+    let (id, changed_at) = (entry.app.id.as_str(), entry.app.version);
+    let mut labels =
+        measured.set_aside.iter().filter(|copy| copy.owner_name() == id).map(|copy| &copy.stored.label);
+    if labels.any(|label| {
+        label.writes.is_some() && label.ended.as_ref().is_none_or(|ended| ended.ended_at >= changed_at)
+    }) {
+        let changed = diagnosis::problems::changed_files(state, &measured.set_aside, id);
+        warnings.extend(changed.map(|reason| reason.to_string()));
+    }
     warnings.extend(state.unopened_route(entry));
     warnings
 }
