@@ -27,6 +27,7 @@ refused 'has not got' bash -c '{ until [ -e up ]; do sleep 0.1; done; echo late;
     clusterctl run --cpus 0.1 -- "cd $PWD; touch up; until [ -e sent ]; do sleep 0.1; done"'
 [ "$(while read -r line; do run -- echo "$line"; done <three | xargs)" = '1 2 3' ]
 [ "$(seq 2 | while read -r line; do said=$(run -- echo "$line"); echo "$said"; done | xargs)" = '1 2' ]
-{ read -r _; refused 'left to the calling script' run -- wc -l; [ "$(xargs)" = '2 3' ]; } <three
-[ "$(run -- wc -l <&3)" = 0 ]
+{ read -r _; refused 'is not passed on' run -- wc -l; [ "$(xargs)" = '2 3' ]; } <three
+[ "$(run -- echo idle <&3)" = idle ]
+refused 'is not passed on' run -- wc -l <&3
 [ "$(run -- wc -l </dev/null)" = 0 ]

@@ -68,7 +68,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
     }
     let input = match WaitingInput::find(WRITER_START) {
         WaitingInput::Own => bail!("the command would not get this standard input. {INPUT_ADVICE}"),
-        WaitingInput::Shared => RunInput::Withheld,
+        WaitingInput::Shared | WaitingInput::Expected => RunInput::Withheld,
         WaitingInput::None => RunInput::Empty,
     };
     let code = run_with_input(master, output, args, input).await?;
@@ -78,7 +78,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
     }
     if input == RunInput::Withheld && code != ExitCode::SUCCESS && has_shell(args) {
         terminal::print_error(&format!(
-            "Standard input is left to the calling script, so reading it is an error for the command. {INPUT_ADVICE}"
+            "Standard input is not passed on, so reading it is an error for the command. {INPUT_ADVICE}"
         ));
     }
     Ok(code)

@@ -2,7 +2,7 @@
 //!
 //! The command of `clusterctl run` gets no input, and must not take that for an empty one. So input that is meant for `run` alone is
 //! refused. Input that the caller reads as well, as a `while read` loop does, is left to the caller, and a command that tries to
-//! read it gets an error.
+//! read it gets an error. So does one whose input is a pipe that has delivered nothing yet, and may be idle or only slow.
 
 use std::io::{IsTerminal, stdin};
 use std::os::fd::AsRawFd;
@@ -25,6 +25,8 @@ pub(super) enum WaitingInput {
     Own,
     /// The caller may go on reading it.
     Shared,
+    /// A pipe to this program alone is open, and has no data yet.
+    Expected,
 }
 
 impl WaitingInput {
@@ -43,6 +45,7 @@ impl WaitingInput {
                     wait_for_input(Some(patience));
                 }
                 match rustix::io::ioctl_fionread(stdin()) {
+                    Ok(0) if !is_shared && !is_at_end() => Self::Expected,
                     Ok(0) | Err(_) => Self::None,
                     Ok(_) if is_shared => Self::Shared,
                     Ok(_) => Self::Own,
