@@ -41,7 +41,7 @@ const AGENT_TIMEOUT_MILLIS: u64 = 15_000;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a whole cluster until a stop signal arrives, or removes one.
-pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(mut args: DevArgs) -> anyhow::Result<ExitCode> {
     if args.remove {
         let dir = match &args.data_dir {
             Some(dir) => dir.clone(),
@@ -55,7 +55,8 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     let mode = if args.tls { TlsMode::Require } else { TlsMode::Off };
     check_exposure([("--http", args.http)], mode, args.insecure)?;
     let fixed = args.fixed_ports.as_deref().map(parse_ports).transpose().context("--fixed-ports")?;
-    let ports = agent_ports(&parse_ports(&args.ports).context("--ports")?, fixed.as_deref(), args.agents)?;
+    let ranges = parse_ports(&args.ports).context("--ports")?;
+    let mut ports = agent_ports(&ranges, fixed.as_deref(), args.agents)?;
     ingress_flags::of_dev(&args)?;
     let mut stop = StopSignals::listen()?;
     let temporary_parent = data_dir::temporary_parent().await;
@@ -66,6 +67,11 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
             "continuing with the apps and the data of the last cluster. To start afresh, stop this one and run `{}`",
             removal_command(&data_dir.path)
         ));
+        // Each of its agents may have data.
+        let earlier_agents =
+            (0..u8::MAX).take_while(|number| data_dir.agent_dir(*number).is_dir()).count() as u8;
+        args.agents = args.agents.max(earlier_agents);
+        ports = agent_ports(&ranges, fixed.as_deref(), args.agents)?;
     }
     let ended = run_cluster(&args, ports, &data_dir, &mut stop).await;
     if data_dir.temporary {
