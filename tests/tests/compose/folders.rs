@@ -177,6 +177,33 @@ fn a_local_database_replaces_that_of_production_only_on_request_and_the_old_one_
 }
 
 #[test]
+fn a_file_that_a_task_keeps_writing_is_replaced_after_its_last_write() -> anyhow::Result<()> {
+    with_checkout(|shop| {
+        let script = "trap 'echo last >>/d/log; exit' TERM; while [ -e /d/busy ]; do echo more >>/d/log; sleep 0.05; done; \
+                      trap exit TERM; sleep 1000 & wait";
+        let command = json!(["sh", "-c", script]).to_string();
+        let service = SERVICE.replace("sleep 1000", &command).replace("period: 0s", "period: 20s");
+        fs::create_dir_all(shop.directory.join("data"))?;
+        let file = format!("name: shop\nservices: {{app: {{{service}, volumes: ['./data:/d']}}}}");
+        fs::write(shop.directory.join("compose.yaml"), file)?;
+        shop.here("touch data/busy data/log; git init -q; commit first")?;
+        shop.run("compose up")?;
+        wait_until("a write", || shop.there("/shop/app", "[ -s /d/log ]"))?;
+
+        shop.here("rm data/busy; echo mine >data/log; commit second")?;
+        shop.run("compose up --keep-local ./data")?;
+        assert_eq!(shop.there("/shop/app", "cat /d/log")?, "mine");
+        let copy = wait_until("the copy", || {
+            let copies = shop.cluster.get("/v1/volume-copies")?;
+            Ok(copies["copies"][0]["id"].as_str().context("no copy")?.to_owned())
+        })?;
+        shop.run(&format!("volumes backup {copy} ../kept.tar"))?;
+        assert_eq!(shop.here("tar -xOf ../kept.tar dir.data/log | tail -n 1")?.trim(), "last");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_database_that_is_mounted_by_itself_stays_in_the_cluster_too() -> anyhow::Result<()> {
     with_checkout(|shop| {
         shop.declare(&[("app", "./app.db:/app.db")], "")?;

@@ -153,7 +153,7 @@ pub(super) async fn prepare(
 
     if !args.plan {
         files.upload(master).await?;
-        data.send(master, &mut release.translation).await?;
+        data.send(master, &project, &release.deployed, &mut release.translation, &args.data).await?;
     }
     Ok((release, planned))
 }

@@ -20,12 +20,14 @@ use compose::Project;
 use compose::translate::definition::{AppDefinition, Files, SharedMount};
 use compose::translate::{KeptFolder, LocalPath, PROJECT_LABEL, Translation, nested_volume};
 use serde_json::Value;
+use spec::wire::TaskControl;
 use transfer::TransferBody;
 
 use self::docker::DockerData;
 use self::folder::FolderUpdate;
 use super::deployed::DeployedProject;
-use super::local;
+use super::services::{self, DockerState, Service};
+use super::{control, local};
 use crate::args::DataArgs;
 use crate::lookups::cluster::path_of;
 use crate::lookups::ids::url_segment;
@@ -315,8 +317,60 @@ async fn offer_take_over(
 }
 
 impl DataPlan {
-    /// Copies the data. After an interruption each new volume is complete or counts as missing.
-    pub async fn send(self, master: &MasterClient, translation: &mut Translation) -> anyhow::Result<()> {
+    /// Copies the data. A task may write until it has ended, so the services whose files are to be replaced stop first, and the
+    /// folders are compared once more. The release that follows starts those services.
+    pub async fn send(
+        mut self,
+        master: &MasterClient,
+        project: &Project,
+        deployed: &DeployedProject,
+        translation: &mut Translation,
+        args: &DataArgs,
+    ) -> anyhow::Result<()> {
+        let writers = self.running_writers(deployed, translation)?;
+        if writers.is_empty() || args.is_for_command {
+            return self.copy(master, translation).await;
+        }
+        let replaced = async {
+            control::apply(master, writers.clone(), &TaskControl::Stop { timeout_seconds: None }).await?;
+            let existing = existing(master, &deployed.group).await?;
+            let comparison = Comparison { master, project, deployed, translation, args, existing: &existing };
+            let (folders, errors) = comparison.run(false).await?;
+            if !errors.is_empty() {
+                return Err(local::refusal(&errors, &[]));
+            }
+            self.folders = folders;
+            self.copy(master, translation).await
+        };
+        let replaced = replaced.await;
+        if replaced.is_err() {
+            control::apply(master, writers, &TaskControl::Start).await?;
+        }
+        replaced
+    }
+
+    /// Returns the services of the release that run, and can write to a folder in which the edits replace what tasks have written.
+    fn running_writers(
+        &self,
+        deployed: &DeployedProject,
+        translation: &Translation,
+    ) -> anyhow::Result<Vec<Service>> {
+        let overwritten = Vec::from_iter(self.folders.iter().filter_map(FolderUpdate::overwritten_volume));
+        let writes = |mount: &SharedMount| !mount.read_only && overwritten.contains(&mount.name.as_str());
+        let mut writers = services::all_of(deployed)?;
+        writers.retain(|service| {
+            let app = translation.apps.values().find(|app| app.id == service.definition.id);
+            let runs = services::containers(service)
+                .into_iter()
+                .any(|task| services::state_of(task) == DockerState::Running);
+            runs && service.definition.restart_in_place
+                && app.is_some_and(|app| app.shared_volumes.iter().any(writes))
+        });
+        Ok(writers)
+    }
+
+    /// After an interruption each new volume is complete or counts as missing.
+    async fn copy(self, master: &MasterClient, translation: &mut Translation) -> anyhow::Result<()> {
         for (name, source) in &self.taken_over {
             terminal::print_error(&format!("copying the volume {source}"));
             let data = DockerData::open(source, name).await?;

@@ -311,6 +311,11 @@ impl FolderUpdate {
         }
     }
 
+    /// Returns the name of the volume, if the edits replace something that a task has written.
+    pub fn overwritten_volume(&self) -> Option<&str> {
+        self.merge.replaces_writes.then_some(&self.name)
+    }
+
     pub fn revision_of(&self, mount: &SharedMount) -> u64 {
         let part = mount.sub_path.as_deref().unwrap_or(Path::new(""));
         if mount.name == self.name { self.record.revision_of(part) } else { 0 }
@@ -355,7 +360,7 @@ impl FolderUpdate {
         };
         let step = if replaces_writes { "replace" } else { "edit" };
         let sent = sync(master, &volume, step, body).await;
-        sent.with_context(|| format!("cannot send the edits of {}, so nothing was deployed", folder.shown))?;
+        sent.with_context(|| format!("cannot send all edits of {}, so nothing was deployed", folder.shown))?;
         if replaces_writes {
             super::note(&format!(
                 "what tasks had written to the replaced files of {} is set aside: `clusterctl volumes copies` lists it",
