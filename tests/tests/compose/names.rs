@@ -76,7 +76,7 @@ fn a_project_is_named_after_a_link_and_keeps_an_earlier_name() -> anyhow::Result
         succeeding(&mut in_shell("current", "compose up"))?;
         home.there("/current/app", "echo row >/d/f")?;
         let said = failing(&mut in_shell("releases/20270108", "compose up"))?;
-        assert!(said.contains("compose -p current"), "{said}");
+        assert!(said.contains("`-p current`"), "{said}");
         Ok(())
     })
 }
