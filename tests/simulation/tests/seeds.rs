@@ -13,13 +13,13 @@ const THREADS: usize = 2;
 
 #[test]
 fn simulated_clusters_keep_all_invariants() {
-    check_seeds(0..40);
+    check_seeds(0..32);
 }
 
 /// For the full tier; `cargo xtask sim` runs any number.
 #[test]
 fn more_simulated_clusters_keep_all_invariants() {
-    check_seeds(40..200);
+    check_seeds(32..200);
 }
 
 /// In the first, a canary is superseded while a stable task is missing. In the second, an agent returns 76 ms after its loss. In the third,
