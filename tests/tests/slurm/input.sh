@@ -29,5 +29,5 @@ refused 'has not got' bash -c '{ until [ -e up ]; do sleep 0.1; done; echo late;
 [ "$(seq 2 | while read -r line; do said=$(run -- echo "$line"); echo "$said"; done | xargs)" = '1 2' ]
 { read -r _; refused 'is not passed on' run -- wc -l; [ "$(xargs)" = '2 3' ]; } <three
 [ "$(run -- echo idle <&3)" = idle ]
-refused 'is not passed on' run -- wc -l <&3
+refused 'is not passed on' bash -c 'clusterctl run --cpus 0.1 -- wc -l <&3; exit $?'
 [ "$(run -- wc -l </dev/null)" = 0 ]
