@@ -41,6 +41,7 @@ impl<'a> Team<'a> {
             act(&format!("rent {name} {}", ["ext4", "xfs"][(index + seed as usize / 2) % 2]))?;
         }
         act("clusterctl init ssh://root@m1 ssh://root@m2 ssh://root@m3")?;
+        act("clusterctl policies set /shop --host-path /srv/ledger")?;
         let mut team = Self {
             witnesses,
             checkout: Release::default(),
