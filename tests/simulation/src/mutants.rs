@@ -172,6 +172,7 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | HalfRelease
                 | LeakSecret
                 | ForgetRepository
+                | ForgetForcedStop
                 | IgnoreProtection
                 | RepeatScheduled
                 | ExpireExisting
