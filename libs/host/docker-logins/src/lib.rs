@@ -3,19 +3,17 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use spec::task::registry::RegistryLogin;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 /// The key of Docker Hub's credentials in the configuration.
 const HUB: &str = "https://index.docker.io/v1/";
-/// Timeout of a credential helper, which may have to query a keychain or a cloud service.
-const HELPER_MAX: Duration = Duration::from_secs(10);
 /// What the protocol of credential helpers has them print for a server that they have no login for.
 const HELPER_HAS_NONE: &str = "credentials not found in native keychain";
 /// Maximum number of bytes that are read of the configuration or of a helper's output; both are far smaller.
@@ -41,8 +39,8 @@ struct AuthEntry {
 }
 
 /// The output of a credential helper.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
 struct HelperAnswer {
     username: String,
     secret: String,
@@ -79,8 +77,18 @@ pub fn server_of(registry: Option<&str>) -> &str {
     }
 }
 
-/// Finds the login for a registry (`None`: Docker Hub) in the directory of a configuration. The error says why that has failed.
-pub async fn find(config: &Path, registry: Option<&str>) -> Result<Option<RegistryLogin>, String> {
+/// Finds the login for a registry (`None`: Docker Hub) in the directory of a configuration. As for Docker's client, a login in
+/// `DOCKER_AUTH_CONFIG` comes first. A credential helper gets the time `patience`. The error says why that has failed.
+pub async fn find(
+    config: &Path,
+    registry: Option<&str>,
+    patience: Duration,
+) -> Result<Option<RegistryLogin>, String> {
+    let from_variable =
+        std::env::var("DOCKER_AUTH_CONFIG").ok().and_then(|text| in_config(text.as_bytes(), registry));
+    if from_variable.is_some() {
+        return Ok(from_variable);
+    }
     let path = config.join("config.json");
     let text = match read(&path).await {
         Ok(text) => text,
@@ -92,9 +100,9 @@ pub async fn find(config: &Path, registry: Option<&str>) -> Result<Option<Regist
         .map_err(|error| format!("{} is not valid JSON, in line {}", path.display(), error.line()))?;
     let server = server_of(registry);
     match config.helper(server) {
-        Some(helper) => {
-            ask(helper, server).await.map_err(|error| format!("docker-credential-{helper}: {error}"))
-        }
+        Some(helper) => ask(helper, server, patience)
+            .await
+            .map_err(|error| format!("docker-credential-{helper}: {error}")),
         None => Ok(config.stored(server)),
     }
 }
@@ -162,42 +170,60 @@ fn host_of(key: &str) -> &str {
 }
 
 /// Runs `docker-credential-NAME get`. `None` if the helper has no login for the server.
-async fn ask(helper: &str, server: &str) -> Result<Option<RegistryLogin>, String> {
+async fn ask(helper: &str, server: &str, patience: Duration) -> Result<Option<RegistryLogin>, String> {
     if !helper.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character)) {
         return Err("the helper's name is not a valid program name".to_owned());
     }
-    let answer = tokio::time::timeout(HELPER_MAX, run(helper, server));
-    let output =
-        answer.await.map_err(|_| "it took too long".to_owned())?.map_err(|error| error.to_string())?;
-    let Ok(HelperAnswer { username, secret }) = serde_json::from_slice(&output) else {
-        let said = String::from_utf8_lossy(&output).trim().to_owned();
-        return if said == HELPER_HAS_NONE { Ok(None) } else { Err(said) };
-    };
-    Ok(Some(match username.as_str() {
-        "<token>" => RegistryLogin { identity_token: secret, ..RegistryLogin::default() },
-        _ => RegistryLogin { username, password: secret, ..RegistryLogin::default() },
-    }))
+    let answer = tokio::time::timeout(patience, run(helper, server)).await;
+    let output = answer.map_err(|_| format!("it has not answered within {} s", patience.as_secs()))?;
+    read_answer(&output.map_err(|error| error.to_string())?)
 }
 
-async fn run(helper: &str, server: &str) -> std::io::Result<Vec<u8>> {
+fn read_answer(output: &Output) -> Result<Option<RegistryLogin>, String> {
+    let [said, complaint] =
+        [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text.trim_ascii()));
+    if said == HELPER_HAS_NONE || said.is_empty() && output.status.success() {
+        return Ok(None);
+    }
+    if !output.status.success() {
+        let text = format!("{complaint} {said}").trim().to_owned();
+        return Err(if text.is_empty() { output.status.to_string() } else { text });
+    }
+
+    // The text could have a password.
+    let HelperAnswer { username, secret } =
+        serde_json::from_str(&said).or(Err("its answer is not valid JSON"))?;
+    Ok(match username.as_str() {
+        _ if secret.is_empty() => None,
+        "<token>" => Some(RegistryLogin { identity_token: secret, ..RegistryLogin::default() }),
+        _ => Some(RegistryLogin { username, password: secret, ..RegistryLogin::default() }),
+    })
+}
+
+async fn run(helper: &str, server: &str) -> std::io::Result<Output> {
     let mut child = tokio::process::Command::new(format!("docker-credential-{helper}"))
         .arg("get")
         // Helpers keep their keys and settings there.
         .envs(home_dir().map(|home| ("HOME", home)))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
+        .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
-        stdin.write_all(server.as_bytes()).await?;
+        // A helper that fails at once doesn't read it, and says why.
+        let _closed_early = stdin.write_all(server.as_bytes()).await;
     }
-    let mut output = Vec::new();
-    if let Some(stdout) = child.stdout.take() {
-        stdout.take(MAX_BYTES).read_to_end(&mut output).await?;
+    let (stdout, stderr) = tokio::try_join!(read_pipe(child.stdout.take()), read_pipe(child.stderr.take()))?;
+    Ok(Output { status: child.wait().await?, stdout, stderr })
+}
+
+async fn read_pipe(pipe: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    if let Some(pipe) = pipe {
+        pipe.take(MAX_BYTES).read_to_end(&mut text).await?;
     }
-    child.wait().await?;
-    Ok(output)
+    Ok(text)
 }
 
 #[cfg(test)]
@@ -284,9 +310,26 @@ mod tests {
         assert!(DockerConfig::parse(b"\n").unwrap().auths.is_empty());
     }
 
+    #[test]
+    fn a_helper_may_have_no_login_or_explain_its_failure() {
+        let answer = |script: &str| {
+            let output = std::process::Command::new("sh").args(["-c", script]).output().unwrap();
+            read_answer(&output).map(|login| login.map(|login| login.username))
+        };
+        assert_eq!(answer(r#"echo '{"Username": "ann", "Secret": "s"}'"#), Ok(Some("ann".to_owned())));
+        for script in [
+            r#"echo '{"Username": "", "Secret": ""}'"#,
+            "echo {}",
+            &format!("echo {HELPER_HAS_NONE}; exit 1"),
+        ] {
+            assert_eq!(answer(script), Ok(None), "{script}");
+        }
+        assert_eq!(answer("echo the key is locked >&2; exit 1"), Err("the key is locked".to_owned()));
+    }
+
     #[tokio::test]
     async fn a_helper_is_a_program_name_not_a_path() {
-        assert!(ask("../../bin/sh", HUB).await.is_err());
-        assert!(ask("no-such-helper", HUB).await.is_err());
+        assert!(ask("../../bin/sh", HUB, Duration::from_secs(10)).await.is_err());
+        assert!(ask("no-such-helper", HUB, Duration::from_secs(10)).await.is_err());
     }
 }

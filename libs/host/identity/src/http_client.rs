@@ -6,7 +6,7 @@ mod connector;
 mod tests;
 
 use std::error::Error;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -18,6 +18,7 @@ use hyper::header::{AUTHORIZATION, HOST, HeaderValue, PROXY_AUTHORIZATION, RETRY
 use hyper::{HeaderMap, Request, Response, Uri};
 use hyper_util::client::legacy;
 use hyper_util::rt::TokioExecutor;
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use tokio::time::timeout;
 
@@ -87,12 +88,12 @@ impl Client {
                 .http1_writev(true)
                 .build(Connector(self.settings.clone()))
         };
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(new).clone()
+        self.pool.lock().get_or_insert_with(new).clone()
     }
 
     /// After a failure the other connections may be dead too, or lead to the same overloaded server.
     fn close_idle(&self) {
-        *self.pool.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.pool.lock() = None;
     }
 }
 

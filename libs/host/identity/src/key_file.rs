@@ -4,14 +4,10 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use system::files;
-
-/// Characters in a line.
-const LINE: usize = 64;
 
 /// Replaces the file `path` by one with `value`, which is on disk when this returns.
 pub fn write(path: &Path, label: &str, value: &impl Serialize) -> io::Result<()> {
@@ -32,21 +28,13 @@ pub fn read<T: DeserializeOwned>(path: &Path, label: &str) -> io::Result<Option<
 
 /// Returns the PEM text of some bytes.
 pub fn to_pem(label: &str, bytes: &[u8]) -> String {
-    let encoded = STANDARD.encode(bytes);
-    let mut text = format!("-----BEGIN {label}-----\n");
-    for line in encoded.as_bytes().chunks(LINE) {
-        text.extend(line.iter().copied().map(char::from));
-        text.push('\n');
-    }
-    text + &format!("-----END {label}-----\n")
+    pem::encode_config(&Pem::new(label, bytes), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
 /// Returns the bytes of the first part with this label.
 pub fn from_pem(label: &str, text: &str) -> Option<Vec<u8>> {
-    let (_, part) = text.split_once(&format!("-----BEGIN {label}-----"))?;
-    let (encoded, _) = part.split_once(&format!("-----END {label}-----"))?;
-    let encoded: String = encoded.split_whitespace().collect();
-    STANDARD.decode(encoded).ok()
+    let parts = pem::parse_many(text).ok()?;
+    parts.into_iter().find(|part| part.tag() == label).map(Pem::into_contents)
 }
 
 #[cfg(test)]

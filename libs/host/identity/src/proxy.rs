@@ -120,7 +120,7 @@ pub fn port(uri: &Uri) -> u16 {
 
 /// Prepares a connection to a proxy for a request to `uri`. For HTTPS it opens a tunnel to the server, so the proxy sees neither
 /// the request nor the content.
-pub async fn connect_through(
+pub(crate) async fn connect_through(
     stream: TcpStream,
     proxy: &Intercept,
     uri: &Uri,
@@ -143,7 +143,7 @@ pub async fn connect_through(
 }
 
 /// Adds the user and the password in the URL of a proxy to a request.
-pub fn with_proxy_login(request: Builder, proxy: &Intercept) -> Builder {
+pub(crate) fn with_proxy_login(request: Builder, proxy: &Intercept) -> Builder {
     match proxy.basic_auth() {
         Some(login) => request.header(PROXY_AUTHORIZATION, login),
         None => request,

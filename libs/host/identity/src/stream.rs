@@ -7,9 +7,10 @@
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::net::{Shutdown, shutdown};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, ReadBuf};
 use tokio::net::TcpStream;
@@ -281,7 +282,7 @@ fn read_once(tcp: &TcpStream, buffer: &mut ReadBuf<'_>) -> io::Result<()> {
 }
 
 fn lock(tls: &Mutex<TlsState>) -> MutexGuard<'_, TlsState> {
-    tls.lock().unwrap_or_else(PoisonError::into_inner)
+    tls.lock()
 }
 
 impl TlsState {

@@ -15,7 +15,8 @@ use crate::cluster_key::random_bytes;
 const PREFIX: &str = "gantry";
 
 /// What a key or a token is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum NodeRole {
     /// A master: it gets the cluster key.
     Master,
@@ -26,10 +27,7 @@ pub enum NodeRole {
 impl NodeRole {
     /// Returns the name on the command line and in the REST API.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Master => "master",
-            Self::Agent => "agent",
-        }
+        self.into()
     }
 }
 

@@ -11,11 +11,11 @@
 //! they share it. Otherwise one wrong clock would carry the cluster's time into the future, from where only [`set_back`] returns it.
 
 use std::cell::Cell;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use base::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
 use base::time::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::time::ClockId;
 
 /// The last time that was returned, and the `Instant` at which it was.
@@ -70,7 +70,7 @@ impl Clock {
 
 impl ProcessClock {
     fn lock() -> MutexGuard<'static, Self> {
-        CLOCK.lock().unwrap_or_else(PoisonError::into_inner)
+        CLOCK.lock()
     }
 
     /// Returns `wall`, or the time without its jump.

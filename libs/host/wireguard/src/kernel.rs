@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::time::{Duration, UNIX_EPOCH};
 
 use ipnet::Ipv4Net;
+use system::netlink::{self, attribute, attributes, field, nested, text};
 
 use crate::config::{HandshakeAges, KEEPALIVE_SECONDS, TunnelConfig, TunnelPeer};
-use crate::netlink::{NetlinkSocket, attribute, attributes, field, find, nested, text};
 use crate::udp;
 
 /// Headers of generic netlink: the command, the version and two unused bytes.
@@ -88,20 +89,33 @@ pub(crate) fn delete_link(interface: &str) -> io::Result<()> {
 fn change_link(interface: &str, kind: u16, flags: i32, more: &[u8]) -> io::Result<()> {
     // An empty `ifinfomsg` comes first.
     let body = [&[0; 16][..], &text(libc::IFLA_IFNAME, interface), more].concat();
-    NetlinkSocket::open(None)?.request(kind, flags, &body).map(drop)
+    answers(&netlink::open(None)?, kind, flags, &body).map(drop)
+}
+
+/// Sends a request, and returns the messages of the answer without their headers.
+fn answers(socket: &OwnedFd, kind: u16, flags: i32, body: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+    let mut messages = Vec::new();
+    let request = netlink::message(kind, flags | libc::NLM_F_ACK, body);
+    netlink::exchange(socket, &request, |message| messages.push(message.to_vec()))?;
+    Ok(messages)
+}
+
+/// Returns the value of an attribute; it is empty if there is none.
+fn find(bytes: &[u8], kind: u16) -> &[u8] {
+    netlink::find(bytes, kind).unwrap_or_default()
 }
 
 struct KernelModule {
-    socket: NetlinkSocket,
+    socket: OwnedFd,
     family: u16,
 }
 
 impl KernelModule {
     /// Looks for the module, which makes the kernel load it if it can.
     fn find() -> io::Result<Option<Self>> {
-        let socket = NetlinkSocket::open(Some(rustix::net::netlink::GENERIC))?;
+        let socket = netlink::open(Some(rustix::net::netlink::GENERIC))?;
         let body = [&GET_FAMILY[..], &text(libc::CTRL_ATTR_FAMILY_NAME as u16, "wireguard")].concat();
-        let answer = match socket.request(libc::GENL_ID_CTRL as u16, 0, &body) {
+        let answer = match answers(&socket, libc::GENL_ID_CTRL as u16, 0, &body) {
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => return Ok(None),
             answer => answer?.concat(),
         };
@@ -110,7 +124,12 @@ impl KernelModule {
     }
 
     fn request(&self, header: [u8; 4], flags: i32, interface: &str, more: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-        self.socket.request(self.family, flags, &[&header[..], &text(DEVICE_NAME, interface), more].concat())
+        answers(
+            &self.socket,
+            self.family,
+            flags,
+            &[&header[..], &text(DEVICE_NAME, interface), more].concat(),
+        )
     }
 
     fn read(&self, interface: &str) -> io::Result<KernelDevice> {

@@ -7,7 +7,6 @@
 mod config;
 mod control;
 mod kernel;
-mod netlink;
 mod peers;
 mod process;
 mod tunnel;
