@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rayon::{ThreadPool, ThreadPoolBuilder};
 use rustic_core::{BytesList, FileType, Id, ReadBackend, RusticResult, WriteBackend};
 
@@ -128,7 +129,7 @@ impl ReadBackend for Backend {
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
-        let draft = self.drafts.lock().unwrap_or_else(PoisonError::into_inner).get(id).cloned();
+        let draft = self.drafts.lock().get(id).cloned();
         // Every file has at least a nonce and a MAC.
         draft.map_or_else(|| self.read(&path_of(kind, id), None, 32), Ok)
     }
@@ -141,7 +142,7 @@ impl ReadBackend for Backend {
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
-        let parts = || self.readahead.lock().unwrap_or_else(PoisonError::into_inner);
+        let parts = || self.readahead.lock();
         let kept = parts().iter().find_map(|(pack, start, bytes)| {
             let from = offset.checked_sub(*start)? as usize;
             (pack == id && from + length as usize <= bytes.len())
@@ -172,7 +173,7 @@ impl WriteBackend for Backend {
     fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
         if kind == FileType::Snapshot && self.holds_snapshots.load(Ordering::Relaxed) {
             let draft = content.into_vec().concat().into();
-            self.drafts.lock().unwrap_or_else(PoisonError::into_inner).insert(*id, draft);
+            self.drafts.lock().insert(*id, draft);
             return Ok(());
         }
         self.access("write to", |storage| storage.write(&path_of(kind, id), content.into_vec()))

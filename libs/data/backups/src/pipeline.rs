@@ -9,7 +9,6 @@ use std::sync::{Arc, mpsc};
 
 use aes256ctr_poly1305aes::aead::Aead;
 use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Key, Nonce};
-use base::cold::ColdSort;
 use rayon::ThreadPool;
 use rustic_core::Id;
 use rustic_core::repofile::MasterKey;
@@ -142,7 +141,7 @@ impl Write for Pipeline<'_> {
 
 /// Groups blobs into those that one request reads.
 fn parts_of(mut blobs: Vec<Blob>) -> Vec<Vec<Blob>> {
-    blobs.cold_sort();
+    blobs.sort();
     blobs.dedup();
     let mut parts: Vec<Vec<Blob>> = Vec::new();
     for blob in blobs {

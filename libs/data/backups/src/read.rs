@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use fs_tree::tar_format::{
     END_OF_ARCHIVE, RECORD_BYTES, format_time, padding, pax_record, plain_header, write_headers, xattr_key,
 };
@@ -88,7 +87,7 @@ impl OpenSnapshot {
         let mut nodes = self.children(&self.root)?;
         // `NAME+2` is the part of an instance.
         let stem = |node: &Node| node.name.split('+').next().unwrap_or_default().to_owned();
-        let stems: BTreeSet<String> = nodes.iter().filter(|node| node.is_dir()).map(stem).cold_collect();
+        let stems: BTreeSet<String> = nodes.iter().filter(|node| node.is_dir()).map(stem).collect();
         if let ([name], 1) = (names, stems.len()) {
             for node in nodes.iter_mut().filter(|node| node.is_dir() && node.name != *name) {
                 node.name = node.name.replacen(&stem(node), name, 1);

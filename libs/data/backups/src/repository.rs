@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
-use base::cold::{ColdCollect, ColdSort};
 use base::time::Timestamp;
 use blobs::Capture;
+use parking_lot::Mutex;
 use rustic_core::jiff::Zoned;
 use rustic_core::jiff::tz::TimeZone;
 use rustic_core::repofile::{SnapshotFile, SnapshotId};
@@ -148,7 +147,7 @@ impl Repository {
             let files = repository.stream_files::<SnapshotFile>()?;
             Ok(files.flatten().filter_map(|(id, file)| describe(id, &file)).collect())
         })?;
-        snapshots.cold_sort_by_key(|snapshot| snapshot.at);
+        snapshots.sort_by_key(|snapshot| snapshot.at);
         Ok(snapshots)
     }
 
@@ -160,12 +159,13 @@ impl Repository {
     }
 
     /// Saves a directory that nothing writes to, and returns its size.
-    pub fn save_directory(
+    #[cfg(test)]
+    pub(crate) fn save_directory(
         &self,
         subject: &BackupSubject,
         origin: &str,
         at: Timestamp,
-        root: &Path,
+        root: &std::path::Path,
     ) -> io::Result<u64> {
         let staging = tempfile::tempdir()?;
         let mut capture = Capture::in_place(root, staging.path())?;
@@ -207,13 +207,13 @@ impl Repository {
         at: Timestamp,
         mut files: Vec<NamedFile>,
     ) -> io::Result<u64> {
-        files.cold_sort_by(|one, other| one.name.cmp(&other.name));
+        files.sort_by(|one, other| one.name.cmp(&other.name));
         let earlier = if files.iter().any(|file| file.is_immutable) { self.snapshots()? } else { Vec::new() };
         let parent =
             earlier.into_iter().rfind(|snapshot| snapshot.subject == *subject).map(|snapshot| snapshot.id);
         let intact = parent.as_ref().and_then(|id| self.snapshot(id).ok()?.indexed_files().ok());
         let mut intact: BTreeMap<_, _> =
-            intact.into_iter().flatten().map(|node| (node.name.clone(), node)).cold_collect();
+            intact.into_iter().flatten().map(|node| (node.name.clone(), node)).collect();
         let entries = files.into_iter().filter_map(move |file| {
             let earlier = intact.remove(&file.name);
             source::file_entry(file, earlier).map(Ok)
@@ -268,7 +268,7 @@ impl Repository {
             CheckResults(vec![finding]).is_ok().map_err(|_| damaged(&text))?;
         }
         let latest: BTreeMap<_, _> =
-            self.snapshots()?.into_iter().map(|snapshot| (snapshot.subject, snapshot.id)).cold_collect();
+            self.snapshots()?.into_iter().map(|snapshot| (snapshot.subject, snapshot.id)).collect();
         fastrand::choice(latest.values()).map_or(Ok(()), |id| self.snapshot(id)?.restore_sample(SAMPLE_BYTES))
     }
 

@@ -2,11 +2,11 @@
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use blobs::{CapturedEntry, CapturedFiles, CapturedKind};
 use fs_tree::handle::naming;
 use fs_tree::metadata::SpecialFile;
+use parking_lot::Mutex;
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
@@ -44,7 +44,7 @@ impl ReadSource for Source {
     }
 
     fn entries(&self) -> Self::Iter {
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let entries = self.0.lock().take();
         let watch = self.1.clone();
         Box::new(entries.into_iter().flatten().map_while(move |entry| {
             let Entry { path, node, open } = watch.guard(|| entry).ok()?;

@@ -18,11 +18,11 @@ pub struct BlockHash(pub [u8; 32]);
 
 impl BlockHash {
     /// Stands for a block of zeros of any length. It is neither sent nor stored.
-    pub const HOLE: Self = Self([0; 32]);
+    pub(crate) const HOLE: Self = Self([0; 32]);
     /// Stands for a block that could not be read or written. It differs from every real one.
     pub(crate) const UNKNOWN: Self = Self([0xff; 32]);
 
-    /// Returns the hash of a block, or [`Self::HOLE`].
+    /// Returns the hash of a block, or `Self::HOLE`.
     pub fn of(data: &[u8]) -> Self {
         if is_zero(data) { Self::HOLE } else { Self(blake3::hash(data).into()) }
     }

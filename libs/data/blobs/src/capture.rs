@@ -3,6 +3,10 @@
 //!
 //! A pass looks only at what inotify has reported, and at the files that writers have open. A file that rests is never staged if a
 //! baseline has it, or if a backup has read it in place.
+//!
+//! Writes to files that are open or mapped may go unreported. The last pass runs under the cgroup freezer, and hashing follows
+//! the thaw. A watchdog process thaws at the deadline or when the agent dies. If both die, the standby process or the next agent
+//! does. With reflinks, the clone of a large file stays until the next capture, which reads only the blocks whose extents differ.
 
 mod baseline;
 mod listing;

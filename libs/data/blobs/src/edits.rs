@@ -166,6 +166,24 @@ impl EditList {
         Ok(paths)
     }
 
+    /// Opens each regular file in `directory` that the edits replace or delete, and returns the path of the first that `is_wanted`.
+    pub fn find_replaced(
+        &self,
+        directory: &Path,
+        is_wanted: impl Fn(&File) -> bool,
+    ) -> io::Result<Option<&Path>> {
+        let root = look_at(directory)?;
+        for (path, ..) in self.contents() {
+            if let Some(handle) = find(&root, path)?
+                && handle.metadata()?.is_file()
+                && is_wanted(&File::open(path_of(&handle))?)
+            {
+                return Ok(Some(path));
+            }
+        }
+        Ok(None)
+    }
+
     /// Edits `directory` with the files in `staged`, where the archive is unpacked. Changes nothing if a file on either side is not
     /// as expected, or if `before_changes` fails.
     pub fn apply(

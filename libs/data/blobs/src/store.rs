@@ -10,11 +10,12 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use base::ids::{GroupId, TreeKey};
 use disk_space::{DiskPressure, DiskSpace};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use crate::block::{BlockHash, BlockRef, BlockSource, invalid};
 use crate::block_files::{BLOCKS, BlockFiles, COPIES, MANIFESTS, list, manifest_of, read_tree, unless_lost};
@@ -32,7 +33,7 @@ pub struct BlockStore {
     root: PathBuf,
     /// The share of the disk that is to stay free.
     headroom: f64,
-    is_compact: bool,
+
     /// Keeps trees from being added or opened while blocks are removed.
     collecting: RwLock<()>,
     /// By their directories.
@@ -57,12 +58,7 @@ pub struct LocalTree {
 impl BlockStore {
     /// Returns the store in a directory, which is created when it is first needed.
     pub fn new(root: PathBuf, headroom: f64) -> Self {
-        Self { root, headroom, is_compact: true, collecting: RwLock::default(), groups: Mutex::default() }
-    }
-
-    /// Sets whether packs and unpacked copies may take the place of a file for each block, which is all that 0.4 reads.
-    pub fn compact(self, is_compact: bool) -> Self {
-        Self { is_compact, ..self }
+        Self { root, headroom, collecting: RwLock::default(), groups: Mutex::default() }
     }
 
     /// Whether it has no trees.
@@ -148,7 +144,7 @@ impl BlockStore {
     }
 
     fn blocks_in(&self, group: &Path) -> GroupBlocks {
-        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.lock();
         let new = || GroupBlocks(Arc::new(BlockFiles::new(group.to_owned()).into()));
         groups.entry(group.to_owned()).or_insert_with(new).clone()
     }
@@ -176,7 +172,7 @@ impl BlockStore {
         let mut pack = Vec::new();
         let added = blocks.try_for_each(|block| {
             let (hash, data) = block?;
-            if data.len() >= SMALL_BLOCK_BYTES || !self.is_compact && !data.is_empty() {
+            if data.len() >= SMALL_BLOCK_BYTES {
                 // The lock keeps a collection from removing the unfinished file.
                 let files = group.lock();
                 self.put(&files.own_file(hash), &data)?;
@@ -229,7 +225,7 @@ impl BlockStore {
         held: &HashSet<PathBuf>,
         unused_since: SystemTime,
     ) -> io::Result<usize> {
-        let _collecting = self.collecting.write().unwrap_or_else(PoisonError::into_inner);
+        let _collecting = self.collecting.write();
         let blocks = self.blocks_in(group);
         blocks.lock().invalidate();
         let mut mounted = HashSet::new();
@@ -293,7 +289,7 @@ impl BlockStore {
     }
 
     fn adding(&self) -> RwLockReadGuard<'_, ()> {
-        self.collecting.read().unwrap_or_else(PoisonError::into_inner)
+        self.collecting.read()
     }
 
     /// The id of a group can be longer than a file name, so its hash is used.
@@ -329,7 +325,7 @@ impl LocalTree {
 
 impl GroupBlocks {
     fn lock(&self) -> MutexGuard<'_, BlockFiles> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

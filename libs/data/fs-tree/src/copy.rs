@@ -14,7 +14,7 @@ use crate::limits::ARCHIVE_LEVELS_MAX;
 use crate::tar_format::{END_OF_ARCHIVE, extension, pax_record, plain_header, write_entry};
 
 /// Number of unreadable files that are named.
-pub const SKIPPED_MAX: usize = 100;
+pub(crate) const SKIPPED_MAX: usize = 100;
 
 /// The header, link target and content of a file that is open, so that only reading it can fail.
 type OpenEntry = (Header, PathBuf, Box<dyn Read>);

@@ -16,7 +16,8 @@ pub mod unpack;
 mod walk;
 
 pub use confined_dir::ConfinedDir;
-pub use copy::{SKIPPED_MAX, pack_copy};
+pub(crate) use copy::SKIPPED_MAX;
+pub use copy::pack_copy;
 pub use pack::{check_levels, pack_selection, pack_tar};
 pub use pack_source::{PackSource, pack};
 pub use remove::{let_owner_change, remove_tree};

@@ -60,7 +60,7 @@ impl Segment {
     }
 
     /// Extends its times to those of a batch.
-    pub fn cover(&mut self, batch: &Batch) {
+    pub(crate) fn cover(&mut self, batch: &Batch) {
         for (first, last) in batch.lines().map(|(time, _)| (time, time)).chain(batch.gaps.iter().copied()) {
             self.first = self.first.min(first);
             self.last = self.last.max(last);

@@ -1,4 +1,4 @@
-//! What the leader asks of an agent about the repository of backups. Since protocol 10.
+//! What the leader asks of an agent about the repository of backups.
 
 use base::ids::{AppId, TaskId, TreeKey};
 use base::time::Timestamp;
@@ -27,8 +27,8 @@ pub struct BackupCall {
 pub enum BackupAction {
     /// Opens or creates the repository with the password in the body. Results in its master key.
     Unlock,
-    /// Results in the repository's id, and whether it is on the file system of the agent's volumes. With any body, an agent of
-    /// protocol 11 first writes a test file and reads it back.
+    /// Results in the repository's id, and whether it is on the file system of the agent's volumes. With any body, the agent
+    /// first writes a test file and reads it back.
     Probe,
     /// Results in all snapshots.
     List,
@@ -48,7 +48,7 @@ pub enum BackupAction {
     RestoreUploads { snapshot: String },
     /// Answers with a file, or with a tar archive of a directory.
     Download { snapshot: String, path: String },
-    /// Stores the corrected dates of the snapshots in the body. Results in an empty list. Since protocol 12.
+    /// Stores the corrected dates of the snapshots in the body. Results in an empty list.
     Redate,
 }
 

@@ -26,23 +26,23 @@ pub enum AgentCall {
     KeepVolume(TaskPath, String),
     /// Answers with [`FoundImages`], as JSON.
     Image(Box<ImageCall>),
-    /// Has Docker try a login at a registry, and answers with a [`LoginVerdict`] as JSON. Since protocol 12.
+    /// Has Docker try a login at a registry, and answers with a [`LoginVerdict`] as JSON.
     TryLogin(String, Box<RegistryLogin>),
-    /// Answers whether a path of the machine is a file or a directory with entries, as JSON. Since protocol 10.
+    /// Answers whether a path of the machine is a file or a directory with entries, as JSON.
     HasData(String),
-    /// Stops, starts or signals the container of a task that restarts in place. Since protocol 10.
+    /// Stops, starts or signals the container of a task that restarts in place.
     Control(TaskId, spec::wire::TaskControl),
     /// Does something with a tree in the agent's store.
     Store(TreeKey, StoreCall),
-    /// Sends data to another agent, or gets it from one. Since protocol 10.
+    /// Sends data to another agent, or gets it from one.
     Peer(PeerCall),
     /// Copies, packs or unpacks persistent volumes.
     Volume(crate::VolumeCall),
-    /// Updates or promotes a mirror. Since protocol 10.
+    /// Updates or promotes a mirror.
     Mirror(crate::MirrorCall),
-    /// Answers with a tar archive of a snapshot, for which tasks may be frozen for these milliseconds. Since protocol 10.
+    /// Answers with a tar archive of a snapshot, for which tasks may be frozen for these milliseconds.
     PackSnapshot(spec::task::volumes::VolumeKey, u64),
-    /// Links an anchor to its directory, or puts a copy there. Since protocol 13.
+    /// Links an anchor to its directory, or puts a copy there.
     HostPath(crate::HostPathCall),
     /// Releases, packs or renames a copy of volumes that is set aside.
     Copy(crate::CopyCall),
@@ -50,13 +50,13 @@ pub enum AgentCall {
     Backup(Box<crate::BackupCall>),
     /// Takes a JSON list of the keys of volumes, and answers with the bytes that each takes on disk.
     MeasureVolumes,
-    /// Takes a query of the log archive as JSON, and answers with one entry on each line. Since protocol 10.
+    /// Takes a query of the log archive as JSON, and answers with one entry on each line.
     SearchLogs,
-    /// Turns log shipping on for some minutes, with the settings in the body, or off. Since protocol 10.
+    /// Turns log shipping on for some minutes, with the settings in the body, or off.
     ShipLogs(bool),
     /// Answers with the [`Reachability`](spec::wire::network::Reachability) of each of these machines on the cluster network, as JSON.
     ProbeNetwork(Vec<std::net::Ipv4Addr>),
-    /// Answers how many milliseconds ago the resolver last gave one of these addresses to a container, as JSON. Since protocol 12.
+    /// Answers how many milliseconds ago the resolver last gave one of these addresses to a container, as JSON.
     AnswerAge(Vec<std::net::Ipv4Addr>),
 }
 
@@ -85,7 +85,7 @@ pub struct ImageCall {
     pub fetches: bool,
     /// The image that tasks run under its name now.
     pub pinned: Option<ImageHashes>,
-    /// The cluster's logins for it, decrypted. Since protocol 12.
+    /// The cluster's logins for it, decrypted.
     #[serde(default)]
     pub logins: Vec<TaskSecret>,
 }

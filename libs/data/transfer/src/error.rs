@@ -64,7 +64,6 @@ impl From<StreamError> for TransferError {
             StreamError::NotFound(text) => Self::NotFound(text),
             StreamError::Unavailable(text) => Self::Unavailable(text),
             StreamError::Unsupported(text) => Self::Refused(text),
-            StreamError::Outdated(text) => Self::Conflict(text),
         }
     }
 }

@@ -1,11 +1,12 @@
 //! Bounds the speed of transfers: a bandwidth limit from above, and deadlines on progress from below.
 
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::body::TransferBody;
@@ -42,7 +43,7 @@ impl BandwidthLimit {
 
     fn admit(&self, bytes: usize) -> Instant {
         let seconds = bytes as f64 / f64::from(1 << 20) / f64::from(self.mib_per_second);
-        let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paid_at = self.paid_at.lock();
         *paid_at = Instant::now().max(*paid_at) + Duration::from_secs_f64(seconds);
         *paid_at - BURST
     }

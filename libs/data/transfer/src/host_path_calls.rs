@@ -1,4 +1,4 @@
-//! What the leader asks of an agent about the directory that an [anchor](spec::task::host_paths) stands for. Since protocol 13.
+//! What the leader asks of an agent about the directory that an [anchor](spec::task::host_paths) stands for.
 
 use std::path::PathBuf;
 

@@ -3,6 +3,11 @@
 //! A [`TransferBody`] carries bytes in constant memory. The leader connects to no agent, so for each call in either direction
 //! ([`AgentCall`], [`LeaderCall`]) the agent opens a further connection to the leader, a [`tunnel`]. Heartbeats therefore never
 //! wait behind data, and nothing stays open between calls. A [`PeerCall`] lets data flow from one agent to another.
+//!
+//! A tunnel is admitted by the key of the session, carries one HTTP request at a time, and ends with the session. The leader
+//! keeps each agent's last tunnel for 75 seconds, for its next call. The calls are in `calls`, which `agent_loop/agent_calls.rs`
+//! and `agent_sessions/leader_calls.rs` answer. A REST operation with `Cost::Transfer` streams both bodies, also through a
+//! follower.
 
 mod backup_calls;
 mod body;

@@ -22,11 +22,9 @@ pub struct MirrorRequest {
     pub pause_millis_max: u64,
     /// As in [`VolumeCall`](crate::VolumeCall).
     pub stopped: Option<InstanceId>,
-    /// Whether the target takes compressed pages instead of whole blocks. Since protocol 11.
-    #[serde(default)]
+    /// Always true. A source of 0.7 would otherwise send whole blocks, uncompressed.
     pub is_compact: bool,
-    /// Whether the target can move files instead of getting them again. Since protocol 12.
-    #[serde(default)]
+    /// Always true. A source of 0.7 would otherwise send moved files again.
     pub takes_moves: bool,
 }
 
@@ -59,7 +57,7 @@ pub enum MirrorCall {
     /// The target makes the mirror a copy that tasks can use, and that refuses every later snapshot.
     Promote(VolumeKey),
     /// Unless the mirror exists, the target may make it of the copy in the directory `earlier`, which has no writes of its own.
-    /// Since protocol 12.
+    ///
     Reuse {
         /// The new mirror.
         mirror: VolumeKey,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub enum StoreCall {
     /// Takes the manifest in the body. Answers with the positions of the blocks that the agent lacks, if it has room for them.
     Offer,
-    /// Like `Offer`, but answers with the list that a `Read` of the blocks takes. Since 0.5.
+    /// Like `Offer`, but answers with the list that a `Read` of the blocks takes.
     Compare,
     /// Takes the blocks in the body. Like every call, it counts as a use of the tree.
     AddBlocks,
@@ -19,11 +19,11 @@ pub enum StoreCall {
     },
     /// Sends a part of the tree.
     Read(TreePart),
-    /// Sends what the tree has saved of a task at a path, as a tar archive. Since 0.5.
+    /// Sends what the tree has saved of a task at a path, as a tar archive.
     Pack(crate::TaskPath),
-    /// Lets the next collection delete the tree unless the agent holds it. Since 0.5.
+    /// Lets the next collection delete the tree unless the agent holds it.
     Expire,
-    /// Takes the manifest in the body, and those of its blocks that the agent has for other groups. Since 0.5.
+    /// Takes the manifest in the body, and those of its blocks that the agent has for other groups.
     Borrow {
         /// These groups, all of which the uploader may use.
         lenders: Vec<base::ids::GroupId>,
@@ -46,15 +46,13 @@ pub enum StoreRequest {
     /// Answers with the [`TreeSources`] of a tree that the app or job at `path` names.
     Find { path: String, tree: TreeId },
     /// Has `source`, or else any agent with a copy, send the blocks that the body lists. With an empty body it sends the manifest,
-    /// and the blocks that are missing then. Answers when they have arrived. Since 0.5.
+    /// and the blocks that are missing then. Answers when they have arrived.
     Deliver { key: TreeKey, source: Option<AgentId> },
-    /// Relays a part of a tree from `source` to an agent of 0.4.
-    Read { key: TreeKey, source: AgentId, part: TreePart },
     /// Reports that `source` lacks a part of a tree.
     Doubt { key: TreeKey, source: AgentId },
     /// Answers with the keys of the trees that the agent has to keep.
     Held,
-    /// Has a tree of the agent copied and recorded. Since 0.5, like the next two.
+    /// Has a tree of the agent copied and recorded.
     Save(SaveRequest),
     /// Reports why the results or the checkpoint of a task were not saved.
     SaveFailed { task: TaskId, is_checkpoint: bool, reason: String },

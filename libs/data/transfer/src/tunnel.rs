@@ -5,8 +5,8 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use base::ids::AgentId;
 use base64::Engine;
@@ -17,6 +17,7 @@ use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -28,8 +29,6 @@ use crate::limits::SMALL_BODY_BYTES_MAX;
 
 /// First bytes of a tunnel.
 pub const MAGIC: [u8; 4] = *b"GNTB";
-/// The version of the agent protocol that added tunnels.
-pub const PROTOCOL_MIN: u16 = 9;
 /// Header with the call: JSON in base64.
 const CALL: &str = "x-gantry-call";
 
@@ -163,7 +162,7 @@ where
     F: Future<Output = TransferResult> + Send + 'static,
 {
     let answer = Mutex::new(Some(answer));
-    serve_each(connection, move |call, body| Some(answer.lock().ok()?.take()?(call, body))).await
+    serve_each(connection, move |call, body| Some(answer.lock().take()?(call, body))).await
 }
 
 /// Like [`serve`], for one call after another. `answer` returns `None` for one that it cannot take.

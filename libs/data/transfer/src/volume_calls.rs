@@ -26,19 +26,11 @@ pub enum VolumeAction {
     Compare {
         /// A random number, so that calls of different passes are not mixed up.
         pass: u64,
-        /// What the volumes take on the source's disk, if that was measured. Since protocol 13.
+        /// What the volumes take on the source's disk, if that was measured.
         #[serde(default)]
         source_bytes: Option<u64>,
     },
-    /// The source answers with these blocks.
-    ReadBlocks,
-    /// The target writes and syncs them.
-    WriteBlocks {
-        /// As in `Compare`.
-        pass: u64,
-        /// Whether the copy has to be exact afterwards. In earlier passes, blocks may have changed since the scan.
-        is_last: bool,
-    },
+
     /// Answers with a tar archive that has a directory for each volume.
     Pack,
     /// Creates the copy from such an archive, and syncs it.
@@ -46,15 +38,15 @@ pub enum VolumeAction {
         /// The names of the volumes. The archive must have exactly these.
         names: Vec<String>,
     },
-    /// Works on a shared volume while tasks use it. Since protocol 10.
+    /// Works on a shared volume while tasks use it.
     Sync(SyncStep),
-    /// Like `ReadBlocks`, as one zstd frame. Since protocol 11.
+    /// The source answers with these blocks, as one zstd frame.
     ReadCompressed,
-    /// Like `WriteBlocks`, for that frame. Since protocol 11.
+    /// The target writes and syncs them.
     WriteCompressed {
         /// As in `Compare`.
         pass: u64,
-        /// As in `WriteBlocks`.
+        /// Whether the copy has to be exact afterwards. In earlier passes, blocks may have changed since the scan.
         is_last: bool,
     },
 }
@@ -68,14 +60,14 @@ pub enum SyncStep {
     Compare,
     /// Applies the edits in the body, and stores their record.
     Edit,
-    /// Like `Edit`, and sets the files aside that it overwrites or deletes. Since protocol 13.
+    /// Like `Edit`, and sets the files aside that it overwrites or deletes.
     Replace {
         /// The task whose writes the copy is listed as.
         writer: TaskId,
     },
 }
 
-/// A call about a copy that no task is to use. Since protocol 10.
+/// A call about a copy that no task is to use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyCall {
     /// The name of its directory, from the agent's inventory.

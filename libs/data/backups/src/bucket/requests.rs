@@ -2,7 +2,7 @@
 //! signature, which expires and may be for the wrong region.
 
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::backoff::Backoff;
@@ -18,6 +18,7 @@ use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::replies::{Contact, Endpoint, is_transient, mark_as_partial, retry_time};
 use crate::watch::Watch;
@@ -70,7 +71,7 @@ impl Requests {
     }
 
     fn server(&self) -> MutexGuard<'_, Server> {
-        self.server.lock().unwrap_or_else(PoisonError::into_inner)
+        self.server.lock()
     }
 
     fn signed(&self, mut request: HttpRequest, endpoint: &Endpoint) -> Result<HttpRequest, Failure> {

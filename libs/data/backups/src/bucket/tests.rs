@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::{fs, thread};
 
 use base::time::Timestamp;
+use parking_lot::Mutex;
 use spec::backups::{BackupSubject, BackupTarget};
 
 use super::replies::between;
@@ -27,7 +28,7 @@ fn bucket(quirk: impl FnMut(&str, &mut Reply) + Send + 'static) -> BackupTarget 
             while client.read_line(&mut head).ok()? > 2 {}
             let mut body = vec![0; between(&head, "content-length: ", "\r").unwrap_or("0").parse().ok()?];
             client.read_exact(&mut body).ok()?;
-            let (files, quirk) = &mut *state.lock().ok()?;
+            let (files, quirk) = &mut *state.lock();
             let mut reply = answer(files, &head, body)?;
             quirk(&head, &mut reply);
             let (status, body) = Some(reply).filter(|reply| !reply.0.is_empty())?;
@@ -164,7 +165,7 @@ fn access_is_proved_only_if_a_file_can_be_written_listed_and_read_in_part() {
     let fault = Arc::new(Mutex::new(("DELETE", "403 No", "")));
     let current = fault.clone();
     let open = create(bucket(move |head, reply| {
-        let (request, status, body) = *current.lock().unwrap();
+        let (request, status, body) = *current.lock();
         if head.contains(request) {
             *reply = (status.into(), body.into());
         }
@@ -177,7 +178,7 @@ fn access_is_proved_only_if_a_file_can_be_written_listed_and_read_in_part() {
         (("GET /bucket/locks", "200 OK", "other"), "content differs"),
         (("bytes=", "200 OK", "all"), "ignores `Range`"),
     ] {
-        *fault.lock().unwrap() = broken;
+        *fault.lock() = broken;
         let error = open().prove_access().unwrap_err();
         assert!(error.to_string().contains(problem), "{error}");
     }

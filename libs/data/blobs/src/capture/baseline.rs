@@ -101,18 +101,12 @@ impl Baseline {
     }
 }
 
-/// Writes a frame for each block that `old` lacks: a patch, if `may_patch` and it has several pages. `staged` comes from the
+/// Writes a frame for each block that `old` lacks: a patch, if it has several pages. `staged` comes from the
 /// capture of `new`.
-pub fn send_changes(
-    old: &Baseline,
-    new: &Baseline,
-    staged: &Scan,
-    may_patch: bool,
-    mut out: impl Write,
-) -> io::Result<()> {
+pub fn send_changes(old: &Baseline, new: &Baseline, staged: &Scan, mut out: impl Write) -> io::Result<()> {
     block_changes(&new.tree, Some(&old.tree)).into_iter().try_for_each(|change| {
         let data = staged.read_unchecked(change.block)?.ok_or_else(|| change.block.missing())?;
-        if !may_patch || data.len() <= PAGE_BYTES {
+        if data.len() <= PAGE_BYTES {
             return write_frame(&mut out, change.block.hash, &data);
         }
         let before = change.old.and_then(|hash| old.pages_of(hash));

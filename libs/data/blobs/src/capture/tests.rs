@@ -80,7 +80,7 @@ impl Mirrored {
             Capture::new(self.source.path(), staging.path(), Some(self.baseline.clone())).unwrap();
         passes(&mut capture);
         let (new, staged) = capture.into_blocks().unwrap();
-        send_changes(&self.baseline, &new, &staged, true, &mut sent).unwrap();
+        send_changes(&self.baseline, &new, &staged, &mut sent).unwrap();
         (new, sent)
     }
 

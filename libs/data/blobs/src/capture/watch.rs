@@ -7,10 +7,11 @@ use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use fs_tree::handle::path_of;
+use parking_lot::Mutex;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 
@@ -44,9 +45,9 @@ impl Watch {
         let events = Arc::new(Mutex::new(Events { inotify, names: Some(HashMap::new()) }));
         let weak = Arc::downgrade(&events);
         let read = move || {
-            while weak.upgrade().map(|events| events.lock().map(|mut events| events.read()).is_ok())
-                == Some(true)
-            {
+            while let Some(events) = weak.upgrade() {
+                events.lock().read();
+                drop(events);
                 std::thread::sleep(READ_INTERVAL);
             }
         };
@@ -62,7 +63,7 @@ impl Watch {
             | WatchFlags::CREATE
             | WatchFlags::DELETE
             | WatchFlags::MOVE;
-        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let events = self.events.lock();
         let added = inotify::add_watch(&events.inotify, path_of(directory), flags);
         added.map(|number| self.directories.insert(number, path.to_owned())).is_ok()
             && self.directories.len() <= self.directories_max
@@ -70,7 +71,7 @@ impl Watch {
 
     /// Returns the paths that have changed since the last call, each with whether all below it may have too. `None` if some were lost.
     pub(super) fn take_changes(&self) -> Option<BTreeMap<PathBuf, bool>> {
-        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut events = self.events.lock();
         events.read();
         let mut changes = BTreeMap::new();
         for ((number, name), is_deep) in std::mem::take(events.names.as_mut()?) {

@@ -56,9 +56,6 @@ impl BlockStore {
 
     /// Removes the blocks that can be read from a copy instead, once that is on disk. Tasks need not wait for this.
     pub fn remove_unpacked_blocks(&self, local: &LocalTree, variant: &str) -> io::Result<()> {
-        if !self.is_compact {
-            return Ok(());
-        }
         let copy = self.copy_path(&local.key, variant);
         self.sync()?;
         let mut unpacked = HashSet::new();

@@ -1,4 +1,4 @@
-//! The calls with which the leader has one agent send data to another one. Since protocol 10.
+//! The calls with which the leader has one agent send data to another one.
 //!
 //! The source keeps the answer to a call under a ticket. The target connects, sends the ticket, and gets that answer as in a
 //! [`tunnel`](crate::tunnel). So an agent can ask another one for nothing but what the leader has granted.

@@ -24,7 +24,7 @@ impl Mirrored {
         passes(&mut capture);
         let (base, staged_bytes) = (capture.baseline().unwrap(), capture.staged_bytes().max(needed_bytes));
         let (new, staged) = capture.into_blocks().unwrap();
-        send_changes(&base, &new, &staged, true, &mut sent).unwrap();
+        send_changes(&base, &new, &staged, &mut sent).unwrap();
 
         let (copy, old, journal) = (self.copy(), &self.baseline.tree, tempfile::tempfile().unwrap());
         assert!(receive_changes_after_moves(&copy, old, &moved, &new.tree, &sent[..], &journal).unwrap());
