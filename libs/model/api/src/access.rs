@@ -215,6 +215,9 @@ described_objects! {
         /// Why it was refused; absent if it was not.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub refusal: Option<String>,
+        /// The kind of a refused change, such as `other-group`. It stays the same when the text is reworded.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub refusal_code: Option<String>,
         /// Number of further refusals at that time that are not recorded.
         pub left_out: u64,
     }

@@ -83,7 +83,7 @@ described_objects! {
     #[schemars(inline)]
     pub struct ConditionInfo {
         /// `refused` if the leader refuses the agent, else the kind of problem that its machine has.
-        #[schemars(extend("enum" = ["refused", "docker", "disk", "memory", "processes", "dns", "network", "limits", "logs"]))]
+        #[schemars(extend("enum" = ["refused", "docker", "disk", "memory", "processes", "dns", "network", "firewall", "limits", "logs"]))]
         pub r#type: Keyword,
         pub message: String,
     }

@@ -36,7 +36,7 @@ described_objects! {
 
     /// The agents that run the same kinds of images.
     pub struct AgentPlatform {
-        /// CPU architectures as Docker names them, that of the processor first. Empty for agents or masters before 0.5.
+        /// CPU architectures as Docker names them, that of the processor first.
         pub architectures: Vec<String>,
         pub agents: usize,
     }

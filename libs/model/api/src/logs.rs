@@ -32,9 +32,6 @@ objects! {
 }
 
 impl LogEntry {
-    /// The `gap` of an agent that is too old to have an archive.
-    pub const OUTDATED: &str = "outdated";
-
     /// Returns a gap without a time.
     pub fn gap(kind: &'static str, host: &str, text: String) -> Self {
         Self { gap: Some(kind.into()), host: host.to_owned(), text, ..Self::default() }

@@ -95,7 +95,7 @@ described_objects! {
 }
 
 impl MachineList {
-    /// Joins agents and masters by their addresses. Clients use it too, for masters before 0.6.
+    /// Joins agents and masters by their addresses.
     pub fn of(agents: Vec<AgentDetails>, masters: Vec<MasterDetails>) -> Self {
         let of_agent = |agent: AgentDetails| MachineInfo {
             id: agent.id.clone(),

@@ -61,6 +61,8 @@ described_objects! {
         pub failed: bool,
         /// Whether a later release has gone back to one before it.
         pub rolled_back: bool,
+        /// Whether it is a change of a project that came without `release`, as from `scale` or `curl`.
+        pub implicit: bool,
     }
 
     /// A group that is removed with its data after a while.

@@ -285,8 +285,10 @@ described_objects! {
         pub current: bool,
         /// Whether it was fully deployed, and has worked.
         pub stable: bool,
-        /// Whether a failure has stopped its release, or its tasks failed again and again. A rollback passes over it.
+        /// Whether it or its release has failed. A rollback passes over it.
         pub failed: bool,
+        /// Whether somebody has gone back to a version before it. A rollback passes over it.
+        pub rolled_back: bool,
         /// Number of tasks that it asks for.
         pub instances: u32,
         /// Tasks that run it.

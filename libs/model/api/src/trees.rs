@@ -19,7 +19,7 @@ described_objects! {
         pub max_bytes: u64,
         /// Why nothing more can be kept, if so.
         pub refusal: Option<String>,
-        /// Whether all masters and agents are of 0.5 or later.
+        /// Always true.
         pub supported: bool,
     }
 

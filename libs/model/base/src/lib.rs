@@ -4,13 +4,13 @@
 
 pub mod backoff;
 pub mod backup_file;
-pub mod cold;
 pub mod fence;
 pub mod hex;
 pub mod ids;
 pub mod limits;
 pub mod past_time;
 pub mod random;
+pub mod releases;
 mod schemas;
 pub mod tagged;
 pub mod time;

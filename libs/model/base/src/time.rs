@@ -17,7 +17,7 @@ pub struct Timestamp(
 );
 
 /// How all times are written that are too late for `jiff`, which ends a day before the end of the year 9999.
-pub const LATEST_TEXT: &str = "9999-12-31T23:59:59.999Z";
+pub(crate) const LATEST_TEXT: &str = "9999-12-31T23:59:59.999Z";
 /// The milliseconds of that text.
 const LATEST_MILLIS: u64 = 253_402_300_799_999;
 

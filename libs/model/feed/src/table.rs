@@ -11,8 +11,6 @@ use spec::wire::RoutesPart;
 
 /// The source of the rows that belong to no app or run.
 pub const CLUSTER_SOURCE: &str = "";
-/// Begins an update, and never the JSON of a whole table.
-const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 /// Bounds decompression. A snapshot of a million containers is about a third of it.
 const UPDATE_BYTES_MAX: u64 = 1 << 30;
 
@@ -57,7 +55,7 @@ impl<R: Row> Table<R> {
         R::join(self.0.iter().map(Arc::as_ref))
     }
 
-    /// Returns the whole table as JSON, as agents save it and as those of 0.4 expect it.
+    /// Returns the whole table as JSON, as agents save it.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(&self.whole()).expect("the keys of its maps can be written as strings")
     }
@@ -105,10 +103,7 @@ impl<R: Row + Clone> Replica<R> {
             return Ok(None);
         }
         let bytes = std::mem::take(&mut self.received);
-        self.table = match bytes.starts_with(&ZSTD_MAGIC) {
-            true => self.updated(&bytes)?,
-            false => Table::of(serde_json::from_slice(&bytes)?),
-        };
+        self.table = self.updated(&bytes)?;
         self.version = part.version;
         Ok(Some(self.table.clone()))
     }

@@ -36,11 +36,7 @@ fn receive(
 }
 
 #[test]
-fn a_whole_table_in_the_form_of_0_4_loses_nothing() {
-    let mut replica = Replica::default();
-    for table in [network(0..3), None] {
-        assert_eq!(receive(&mut replica, 1, &serde_json::to_vec(&table).unwrap()).unwrap(), table);
-    }
+fn a_table_of_routes_is_whole_after_it_was_split_into_rows() {
     let backends = json!([{"address": "10.0.0.1:1", "weight": 1}]);
     let routes = json!({"routes": [{"app": "/b", "backends": backends}, {"app": "/a", "alive": ["10.0.0.1:2"]}],
         "ports": [{"port": 1, "backends": backends, "alive": []}], "certificates": {"*": {"key": "k"}}, "challenges": {"t": "a"}});

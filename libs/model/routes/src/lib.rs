@@ -16,7 +16,7 @@ mod table;
 pub use front::FrontProxies;
 pub use matching::{HostMap, RouteIndex};
 pub use reports::{
-    AppTraffic, IngressProblem, IngressReport, LATENCY_BOUNDS_MICROS, ListenAddress, ListenerKind,
+    Answers, AppTraffic, IngressProblem, IngressReport, LATENCY_BOUNDS_MICROS, ListenAddress, ListenerKind,
 };
 pub use rules::{AuthUrl, BasicAuth, ForwardAuth, PageKind, RateLimit, RouteRules, parse_network};
 pub use table::{

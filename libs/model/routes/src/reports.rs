@@ -28,6 +28,8 @@ pub struct IngressReport {
     pub draining: BTreeSet<SocketAddr>,
     /// Backends that get no traffic because they cannot be reached.
     pub ejected: BTreeSet<SocketAddr>,
+    /// The errors of all backends. The agent reports at once when this changes, since a release may be waiting for the news.
+    pub backend_errors: u64,
     /// The counters of the apps that have had traffic, by id. Requests without a route are under the empty id.
     pub traffic: BTreeMap<String, AppTraffic>,
     /// When they were read, in milliseconds by the agent's clock; `None` if the report lacks them.
@@ -63,6 +65,24 @@ pub struct AppTraffic {
     pub latency_buckets: Vec<u64>,
     /// The sum of these times.
     pub latency_sum_micros: u64,
+    /// What the backends of its HTTP routes have answered, each since it entered the table.
+    pub backends: BTreeMap<SocketAddr, Answers>,
+}
+
+/// How many requests were answered, and how many of them with a status of 500 or above.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answers {
+    /// All requests.
+    pub requests: u64,
+    /// Those that have failed.
+    pub errors: u64,
+}
+
+impl std::ops::AddAssign for Answers {
+    fn add_assign(&mut self, more: Self) {
+        self.requests = self.requests.saturating_add(more.requests);
+        self.errors = self.errors.saturating_add(more.errors);
+    }
 }
 
 impl AppTraffic {

@@ -1,6 +1,6 @@
 //! The routing table.
 
-mod older_ingresses;
+mod withheld;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,10 +22,10 @@ pub const LEADERLESS_HEADER: &str = "gantry-leaderless";
 #[serde(default)]
 pub struct RoutingTable {
     /// The HTTP routes. [`crate::RouteIndex`] says which one a request takes.
-    #[serde(with = "older_ingresses")]
+    #[serde(deserialize_with = "withheld::routes")]
     pub routes: Vec<HttpRoute>,
     /// The ports that are forwarded as they are. Of two with the same number and transport, the first counts.
-    #[serde(with = "older_ingresses")]
+    #[serde(deserialize_with = "withheld::ports")]
     pub ports: Vec<PortRoute>,
     /// Certificates by server name, in the forms of [`crate::HostMap`]. `*` also serves clients that send no name.
     pub certificates: BTreeMap<String, PemCertificate>,
@@ -118,7 +118,7 @@ pub struct HttpRoute {
     /// The roots that must have certified the IP addresses of HTTPS backends, in PEM format. Without them any certificate is taken.
     #[serde(skip_serializing_if = "is_default")]
     pub backend_ca: Option<String>,
-    /// Only in the JSON of a table: the backends that an ingress of 0.4 must not see.
+    /// Empty, except while a table of 0.7 is read.
     #[serde(skip_serializing_if = "is_default")]
     pub withheld: Vec<WeightedBackend>,
 }

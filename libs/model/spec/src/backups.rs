@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use base::cold::ColdSort;
 use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -31,7 +30,7 @@ pub struct BackupTarget {
     pub secret_access_key: String,
     /// The repository's master key, which its password unlocks; empty before that.
     pub key: String,
-    /// Certificates in PEM format that are trusted besides the machine's. Since protocol 11.
+    /// Certificates in PEM format that are trusted besides the machine's.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub ca_certificates: String,
 }
@@ -43,7 +42,8 @@ impl fmt::Debug for BackupTarget {
 }
 
 /// A step of a round of backups, in the order in which they run. The first three write a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum BackupSubject {
     /// The volumes with this key.
     Volume(VolumeKey),
@@ -60,13 +60,7 @@ pub enum BackupSubject {
 impl BackupSubject {
     /// Returns the word for its kind.
     pub fn kind(&self) -> &'static str {
-        match self {
-            Self::Volume(_) => "volume",
-            Self::Dump(_) => "dump",
-            Self::Cluster => "cluster",
-            Self::Check => "check",
-            Self::Prune => "prune",
-        }
+        self.into()
     }
 
     /// Returns the id of the app, the job or the shared volume; `/` for the whole cluster.
@@ -100,10 +94,10 @@ pub struct BackupSnapshot {
     pub at: Timestamp,
     /// The size of its files.
     pub bytes: u64,
-    /// When it was saved, by the clock of the agent. Since protocol 12.
+    /// When it was saved, by the clock of the agent.
     #[serde(default)]
     pub saved_at: Option<Timestamp>,
-    /// The date that it got from a clock that was ahead, if `at` has been corrected. Since protocol 12.
+    /// The date that it got from a clock that was ahead, if `at` has been corrected.
     #[serde(default)]
     pub misdated: Option<Timestamp>,
 }
@@ -156,7 +150,7 @@ impl Retention {
         }
         let mut expired = Vec::new();
         for mut snapshots in series.into_values() {
-            snapshots.cold_sort_by_key(|snapshot| Reverse(snapshot.at));
+            snapshots.sort_by_key(|snapshot| Reverse(snapshot.at));
             let mut rules = [self.last.max(1), self.daily, self.weekly, self.monthly]
                 .map(|count| (count, BTreeSet::new()));
             let (newest, mut successor) = (snapshots[0].at, snapshots[0]);

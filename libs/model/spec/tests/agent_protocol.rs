@@ -1,9 +1,6 @@
-//! Messages of earlier versions of agents and masters must stay readable, and must be written as the same
-//! bytes: the two sides of a connection are upgraded one after the other. The fixtures contain every message
-//! of their version, as it is on the wire, and are never written again; a new version gets a file of its own.
-//! `WRITE_FIXTURES=1` writes files that do not exist yet.
+//! Messages of the last release must stay readable, and must be written as the same bytes: the two sides of a connection are upgraded
+//! one after the other. The fixtures have the messages as they are on the wire. `WRITE_FIXTURES=1` writes files that do not exist yet.
 
-use std::fmt::Debug;
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
@@ -12,8 +9,6 @@ use std::sync::Arc;
 use base::ids::{AgentId, TaskId};
 use base::time::Timestamp;
 use gantry_spec as spec;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 use spec::app::devices::Device;
 use spec::app::{JsonApp, KILL_GRACE_MILLIS};
@@ -23,6 +18,7 @@ use spec::primitives::resources::Resources;
 use spec::task::runtime::Runtimes;
 use spec::task::volumes::VolumeKey;
 use spec::validation::features::Features;
+use spec::wire::VERSION_MIN;
 use spec::wire::exec::TerminalSize;
 use spec::wire::*;
 use uuid::Uuid;
@@ -33,17 +29,6 @@ fn fixture(name: &str, content: &[u8]) -> Vec<u8> {
         fs::write(&path, content).expect("the fixture can be written");
     }
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
-/// Reads all messages and compares them with the expected ones.
-fn read<M: DeserializeOwned + PartialEq + Debug>(mut bytes: &[u8], messages: &[M]) {
-    for message in messages {
-        let (length, rest) = bytes.split_at(4);
-        let length = u32::from_be_bytes(length.try_into().unwrap()) as usize;
-        assert_eq!(postcard::from_bytes::<M>(&rest[..length]).as_ref(), Ok(message));
-        bytes = &rest[length..];
-    }
-    assert!(bytes.is_empty(), "{} bytes too many", bytes.len());
 }
 
 fn at() -> Timestamp {
@@ -91,6 +76,7 @@ fn hello(protocol: u16) -> Hello {
     let info = AgentInfo {
         key: None,
         architectures: Vec::new(),
+        recorded_protocol: 0,
         outside: Default::default(),
         hostname: "a.example".to_owned(),
         ip: [192, 0, 2, 7].into(),
@@ -129,12 +115,12 @@ fn welcome(protocol: u16) -> Welcome {
 }
 
 /// Returns every message of an agent of version 1.
-fn agent_v1() -> Vec<AgentMessage> {
+fn agent_basics() -> Vec<AgentMessage> {
     use TaskState::*;
     let states = [Staging, Starting, Running, Killing, Finished, Failed, Killed, Error, Gone, Dropped];
     let measured = ResourceUsage { cpus_milli: 1_500, mem_bytes: 1 << 33 };
     vec![
-        AgentMessage::Hello(Box::new(hello(1))),
+        AgentMessage::Hello(Box::new(hello(VERSION_MIN))),
         AgentMessage::Reports(states.map(report).to_vec()),
         AgentMessage::Usage(Usage { at: at(), machine: measured, tasks: vec![(task(), measured)] }),
         AgentMessage::Heartbeat,
@@ -145,7 +131,7 @@ fn agent_v1() -> Vec<AgentMessage> {
 }
 
 /// Returns every message to an agent of version 1.
-fn master_v1() -> Vec<MasterMessage> {
+fn master_basics() -> Vec<MasterMessage> {
     let document = json!({"id": "/shop/web", "cmd": "sleep 100", "cpus": 0.3, "labels": {"tier": "front"}});
     let app = spec::app::create(&document, &Features::default()).unwrap();
     let wanted = Assignments {
@@ -158,7 +144,7 @@ fn master_v1() -> Vec<MasterMessage> {
     let open =
         |file, tail_lines, follow| OpenLog { stream: 5, tail_lines, follow, ..OpenLog::new(task(), file) };
     vec![
-        MasterMessage::Welcome(welcome(1)),
+        MasterMessage::Welcome(welcome(VERSION_MIN)),
         MasterMessage::Refused { reason: "because".to_owned() },
         MasterMessage::Assignments(wanted),
         MasterMessage::Acknowledged { seq: 300 },
@@ -171,14 +157,14 @@ fn master_v1() -> Vec<MasterMessage> {
 }
 
 /// Returns the messages that version 2 added, and its hello and welcome.
-fn agent_v2() -> Vec<AgentMessage> {
-    vec![AgentMessage::Hello(Box::new(hello(2))), AgentMessage::FindLeader]
+fn agent_search() -> Vec<AgentMessage> {
+    vec![AgentMessage::Hello(Box::new(hello(VERSION_MIN))), AgentMessage::FindLeader]
 }
 
-fn master_v2() -> Vec<MasterMessage> {
+fn master_addresses() -> Vec<MasterMessage> {
     let at = |text: &str| text.parse().unwrap();
     vec![
-        MasterMessage::Welcome(welcome(2)),
+        MasterMessage::Welcome(welcome(VERSION_MIN)),
         MasterMessage::Masters {
             rpc: vec![at("192.0.2.1:5070"), at("[2001:db8::1]:5070")],
             dns: vec![at("192.0.2.1:53")],
@@ -189,53 +175,31 @@ fn master_v2() -> Vec<MasterMessage> {
 }
 
 /// Returns the messages that version 3 added, and its hello and welcome.
-fn agent_v3() -> Vec<AgentMessage> {
-    vec![AgentMessage::Hello(Box::new(hello(3))), AgentMessage::MissingDefinitions(vec![task(), task()])]
+fn agent_definitions() -> Vec<AgentMessage> {
+    vec![
+        AgentMessage::Hello(Box::new(hello(VERSION_MIN))),
+        AgentMessage::MissingDefinitions(vec![task(), task()]),
+    ]
 }
 
-fn master_v3() -> Vec<MasterMessage> {
-    vec![MasterMessage::Welcome(welcome(3))]
+fn master_definitions() -> Vec<MasterMessage> {
+    vec![MasterMessage::Welcome(welcome(VERSION_MIN))]
 }
 
 /// Returns the messages that version 4 added, and its hello and welcome.
-fn agent_v4() -> Vec<AgentMessage> {
+fn agent_usage() -> Vec<AgentMessage> {
     let measured = ResourceUsage { cpus_milli: 250, mem_bytes: 1 << 20 };
     let usage = |tasks| AgentMessage::UsageChanges(Usage { at: at(), machine: measured, tasks });
-    vec![AgentMessage::Hello(Box::new(hello(4))), usage(vec![]), usage(vec![(task(), measured)])]
+    vec![AgentMessage::Hello(Box::new(hello(VERSION_MIN))), usage(vec![]), usage(vec![(task(), measured)])]
 }
 
-fn master_v4() -> Vec<MasterMessage> {
-    vec![MasterMessage::Welcome(welcome(4))]
-}
-
-fn agree<M: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, messages: &[M]) {
-    let written = framed(messages.iter().map(|message| postcard::to_allocvec(message).unwrap()));
-    let before = fixture(name, &written);
-    read(&before, messages);
-    assert_eq!(written, before, "{name}: the encoding has changed");
-}
-
-#[test]
-fn version_1_is_said_and_read_as_ever() {
-    agree("agent-v1.bin", &agent_v1());
-    agree("master-v1.bin", &master_v1());
-}
-
-#[test]
-fn version_2_is_said_and_read_as_ever() {
-    agree("agent-v2.bin", &agent_v2());
-    agree("master-v2.bin", &master_v2());
-}
-
-#[test]
-fn version_3_is_said_and_read_as_ever() {
-    agree("agent-v3.bin", &agent_v3());
-    agree("master-v3.bin", &master_v3());
+fn master_usage() -> Vec<MasterMessage> {
+    vec![MasterMessage::Welcome(welcome(VERSION_MIN))]
 }
 
 #[test]
 fn definitions_can_be_parsed_from_borrowed_bytes() {
-    for message in [master_v1(), master_v2(), master_v3(), master_v4()].concat() {
+    for message in [master_basics(), master_addresses(), master_definitions(), master_usage()].concat() {
         let bytes = postcard::to_allocvec(&message).unwrap();
         let raw: MasterMessage<&[u8]> = postcard::from_bytes(&bytes).unwrap();
         let same = raw.clone().try_map_apps(|json| serde_json::from_slice(json).map(Arc::new).map(JsonApp));
@@ -245,12 +209,6 @@ fn definitions_can_be_parsed_from_borrowed_bytes() {
     }
 }
 
-#[test]
-fn version_4_is_said_and_read_as_ever() {
-    agree("agent-v4.bin", &agent_v4());
-    agree("master-v4.bin", &master_v4());
-}
-
 /// Returns length-delimited frames, as on the wire.
 fn framed(messages: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let length = |bytes: &Vec<u8>| u32::try_from(bytes.len()).unwrap().to_be_bytes();
@@ -258,15 +216,15 @@ fn framed(messages: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
 }
 
 /// Checks that messages of a version are the same as in the fixtures with this name.
-fn agree_in_version(protocol: u16, name: &str, agent: &[AgentMessage], master: &[MasterMessage]) {
-    let written: Vec<_> = agent.iter().map(|message| message.encode(protocol).unwrap()).collect();
-    let read: Vec<_> = written.iter().map(|frame| AgentMessage::decode(frame, protocol).unwrap()).collect();
+fn agree(name: &str, agent: &[AgentMessage], master: &[MasterMessage]) {
+    let written: Vec<_> = agent.iter().map(|message| message.encode().unwrap()).collect();
+    let read: Vec<_> = written.iter().map(|frame| AgentMessage::decode(frame).unwrap()).collect();
     assert_eq!(read, agent);
     let written = framed(written.into_iter());
     assert_eq!(fixture(&format!("agent-{name}.bin"), &written), written);
-    let written: Vec<_> = master.iter().map(|message| message.encode(protocol).unwrap()).collect();
+    let written: Vec<_> = master.iter().map(|message| message.encode().unwrap()).collect();
     let read: Vec<MasterMessage> =
-        written.iter().map(|frame| MasterMessage::decode(frame, protocol).unwrap()).collect();
+        written.iter().map(|frame| MasterMessage::decode(frame).unwrap()).collect();
     assert_eq!(read, master);
     let written = framed(written.into_iter());
     assert_eq!(fixture(&format!("master-{name}.bin"), &written), written);
@@ -291,9 +249,10 @@ fn agent_streams() -> Vec<AgentMessage> {
         logs: None,
         busy_ports: Vec::new(),
         network: None,
+        firewall: None,
     };
     vec![
-        agent_v1().swap_remove(1),
+        agent_basics().swap_remove(1),
         AgentMessage::Conditions(conditions),
         AgentMessage::Conditions(MachineConditions::default()),
         AgentMessage::Reports(vec![exited(Some(137), true), exited(None, false)]),
@@ -301,7 +260,6 @@ fn agent_streams() -> Vec<AgentMessage> {
         failed(StreamError::NotFound("none".to_owned())),
         failed(StreamError::Unavailable("busy".to_owned())),
         failed(StreamError::Unsupported("no times".to_owned())),
-        failed(StreamError::Outdated("old".to_owned())),
     ]
 }
 
@@ -318,9 +276,10 @@ fn master_streams() -> Vec<MasterMessage> {
             options: None,
         })
     };
-    let mut messages = vec![master_v1().swap_remove(2), open(terminal, true), open(plain, false)];
+    let mut messages = vec![master_basics().swap_remove(2), open(terminal, true), open(plain, false)];
     messages.push(MasterMessage::Input { stream: 7, data: b"\0line\n\xff".to_vec() });
-    messages.extend(master_v1().into_iter().filter(|message| matches!(message, MasterMessage::OpenLog(_))));
+    messages
+        .extend(master_basics().into_iter().filter(|message| matches!(message, MasterMessage::OpenLog(_))));
     messages.push(MasterMessage::OpenLog(OpenLog {
         since: Some(at()),
         has_times: true,
@@ -333,11 +292,11 @@ fn master_streams() -> Vec<MasterMessage> {
 
 /// Returns the messages of version 8 about roles, volumes and usage, and its hello and welcome.
 fn agent_volumes() -> Vec<AgentMessage> {
-    let Hello { info, .. } = hello(8);
+    let Hello { info, .. } = hello(VERSION_MIN);
     let info = AgentInfo { role: "slave_public".to_owned(), ..info };
     let volumes = vec![VolumeKey::of_instance(&task().instance)];
     vec![
-        AgentMessage::Hello(Box::new(Hello { info, ..hello(8) })),
+        AgentMessage::Hello(Box::new(Hello { info, ..hello(VERSION_MIN) })),
         AgentMessage::Reports(vec![TaskReport { memory_kills: 3, ..report(TaskState::Running) }]),
         AgentMessage::VolumesRemoved(volumes),
     ]
@@ -359,7 +318,7 @@ fn master_volumes() -> Vec<MasterMessage> {
     };
     let volumes = vec![VolumeKey::of_instance(&task().instance)];
     vec![
-        MasterMessage::Welcome(welcome(8)),
+        MasterMessage::Welcome(welcome(VERSION_MIN)),
         MasterMessage::Assignments(wanted),
         MasterMessage::RemoveVolumes(volumes),
         MasterMessage::OpenUsage { stream: 7, tasks: vec![task()] },
@@ -380,7 +339,7 @@ fn assigned(assignment: RunTask) -> MasterMessage {
 
 /// Returns messages that name devices.
 fn with_devices() -> (Vec<AgentMessage>, Vec<MasterMessage>) {
-    let mut hello = hello(8);
+    let mut hello = hello(VERSION_MIN);
     let (kind, id, model) = ("gpu".to_owned(), "GPU-1".into(), "NVIDIA T4".to_owned());
     hello.info.devices = vec![Device { kind, id, model }];
     let assignment = RunTask { devices: vec!["GPU-1".into()], ..RunTask::new(task(), 0, vec![]) };
@@ -388,99 +347,75 @@ fn with_devices() -> (Vec<AgentMessage>, Vec<MasterMessage>) {
 }
 
 #[test]
-fn version_8_is_said_and_read_as_ever() {
+fn the_messages_of_the_last_release_are_written_and_read_as_it_does() {
     let (agent, master) = with_devices();
     let agent = [agent_streams(), agent_volumes(), agent].concat();
-    agree_in_version(8, "v8", &agent, &[master_streams(), master_volumes(), master].concat());
+    let agent = [agent_basics(), agent_search(), agent_definitions(), agent_usage(), agent].concat();
+    let master = [
+        master_basics(),
+        master_addresses(),
+        master_definitions(),
+        master_usage(),
+        master_streams(),
+        master_volumes(),
+        master,
+    ]
+    .concat();
+    agree("v12", &agent, &master);
 }
 
-/// Earlier agents ignore the field, so such tasks are not placed there.
 #[test]
-fn version_8_names_the_volumes_of_a_jobs_instance() {
+fn an_assignment_names_the_volumes_of_a_jobs_instance() {
     let volumes = VolumeKey { owner: "job:train".to_owned(), member: "worker-2.1".to_owned() };
     let assignment = RunTask { volumes: Some(volumes), ..RunTask::new(task(), 0, vec![]) };
     let message = assigned(assignment);
-    assert_eq!(MasterMessage::decode(&message.encode(8).unwrap(), 8), Ok(message));
+    assert_eq!(MasterMessage::decode(&message.encode().unwrap()), Ok(message));
 }
 
-/// Agents of earlier versions ignore it.
 #[test]
 fn an_assignment_says_when_its_task_was_placed_and_that_it_has_data() {
     let assignment = RunTask { staged_at: Some(at()), has_data: true, ..RunTask::new(task(), 0, vec![]) };
     let message = assigned(assignment);
-    assert_eq!(MasterMessage::decode(&message.encode(8).unwrap(), 8), Ok(message));
+    assert_eq!(MasterMessage::decode(&message.encode().unwrap()), Ok(message));
 }
 
-/// Agents of earlier versions ignore it, and send all lines.
 #[test]
 fn a_request_for_a_log_names_the_text_that_is_searched() {
     let request = OpenLog { contains: Some("error".to_owned()), ..OpenLog::new(task(), LogFile::Stdout) };
     let message: MasterMessage = MasterMessage::OpenLog(request);
-    assert_eq!(MasterMessage::decode(&message.encode(8).unwrap(), 8), Ok(message));
+    assert_eq!(MasterMessage::decode(&message.encode().unwrap()), Ok(message));
 }
 
-/// Earlier agents and masters ignore the group, and say none.
 #[test]
-fn version_8_names_the_group_of_masters() {
-    let raft_group = Some(Uuid::from_u128(8));
-    for protocol in [4, 8] {
-        let expected = raft_group.filter(|_| protocol >= 8);
-        let hello = Hello { raft_group, ..hello(protocol) };
-        let written = AgentMessage::Hello(Box::new(hello.clone())).encode(protocol).unwrap();
-        let read = AgentMessage::decode(&written, protocol);
-        assert_eq!(read, Ok(AgentMessage::Hello(Box::new(Hello { raft_group: expected, ..hello }))));
-        let welcome = Welcome { raft_group, ..welcome(protocol) };
-        let message: MasterMessage = MasterMessage::Welcome(welcome.clone());
-        let written = message.encode(protocol).unwrap();
-        let read: Result<MasterMessage, _> = MasterMessage::decode(&written, protocol);
-        assert_eq!(read, Ok(MasterMessage::Welcome(Welcome { raft_group: expected, ..welcome })));
-    }
-}
-
-/// Earlier agents do not get the request.
-#[test]
-fn version_8_has_pre_pulls() {
-    let MasterMessage::Assignments(wanted) = master_v1().swap_remove(2) else {
+fn a_pre_pull_is_read_as_it_was_written() {
+    let MasterMessage::Assignments(wanted) = master_basics().swap_remove(2) else {
         panic!("it is an assignment")
     };
     let strict = TaskRights { policy: Policy::strict(), ..Default::default() };
     for rights in [None, Some(Box::new(strict))] {
         let request = PrePull { stream: 7, app: wanted.apps[0].clone(), rights };
         let message: MasterMessage = MasterMessage::PrePull(request);
-        assert_eq!(MasterMessage::decode(&message.encode(8).unwrap(), 8), Ok(message));
+        assert_eq!(MasterMessage::decode(&message.encode().unwrap()), Ok(message));
     }
 }
 
 #[test]
-fn older_versions_are_spoken_to_agents_of_these_versions() {
-    for message in [agent_v1(), agent_v2(), agent_v3(), agent_v4()].concat() {
-        let written = message.encode(4).unwrap();
-        assert_eq!(written, postcard::to_allocvec(&message).unwrap());
-        assert_eq!(AgentMessage::decode(&written, 4), Ok(message));
-    }
-    for message in [master_v1(), master_v2(), master_v3(), master_v4()].concat() {
-        let written = message.encode(4).unwrap();
-        assert_eq!(written, postcard::to_allocvec(&message).unwrap());
-        assert_eq!(MasterMessage::decode(&written, 4), Ok(message));
-    }
+fn a_hello_and_a_welcome_name_the_group_of_masters() {
+    let raft_group = Some(Uuid::from_u128(8));
+    let hello = AgentMessage::Hello(Box::new(Hello { raft_group, ..hello(VERSION) }));
+    assert_eq!(AgentMessage::decode(&hello.encode().unwrap()), Ok(hello));
+    let welcome: MasterMessage = MasterMessage::Welcome(Welcome { raft_group, ..welcome(VERSION) });
+    assert_eq!(MasterMessage::decode(&welcome.encode().unwrap()), Ok(welcome));
 }
 
 #[test]
-fn a_master_of_version_4_learns_which_version_an_agent_speaks() {
-    let opening = AgentMessage::Hello(Box::new(hello(8))).encode(8).unwrap();
-    let Ok(AgentMessage::Hello(read)) = postcard::from_bytes(&opening) else { panic!("it is not read") };
-    assert_eq!((read.protocol, read.cluster_id, read.tasks.len()), (8, hello(8).cluster_id, 0));
-}
-
-/// A master has to read that much to refuse it.
-#[test]
-fn the_hello_of_a_development_build_names_its_version() {
-    let mut opening = AgentMessage::Hello(Box::new(hello(8))).encode(8).unwrap();
-    for protocol in 5..8 {
-        opening[1] = protocol;
-        let Ok(AgentMessage::Hello(read)) = AgentMessage::decode(&opening, VERSION) else {
-            panic!("it is not read")
+fn the_hello_of_every_release_is_read_far_enough_to_turn_it_away() {
+    let untagged = postcard::to_allocvec(&AgentMessage::Hello(Box::new(hello(4)))).unwrap();
+    let tagged = AgentMessage::Hello(Box::new(hello(11))).encode().unwrap();
+    for (opening, protocol) in [(untagged, 4), (tagged, 11)] {
+        let Ok(AgentMessage::Hello(read)) = AgentMessage::decode(&opening) else {
+            panic!("{protocol} is not read")
         };
-        assert_eq!(read.protocol, u16::from(protocol));
+        assert_eq!(read.protocol, protocol);
     }
 }

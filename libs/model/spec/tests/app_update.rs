@@ -278,11 +278,11 @@ fn an_update_keeps_the_time_after_which_agents_end_tasks_without_a_leader() {
     let shown = |app: &App| serde_json::to_value(app).unwrap()["unreachableStrategy"].clone();
     let marathons = json!({"inactiveAfterSeconds": 10, "expungeAfterSeconds": 20});
     let plain = define(&existing(), marathons.clone());
-    assert_eq!((plain.stop_after_millis(), plain.surely_stopped_after_millis()), (None, None));
+    assert_eq!(plain.stop_after_millis(), None);
     let app = define(&plain, json!({"stopAfterSeconds": 60}));
     let both = json!({"inactiveAfterSeconds": 10, "expungeAfterSeconds": 20, "stopAfterSeconds": 60});
     assert_eq!(shown(&app), both, "Marathon's numbers stay");
-    assert_eq!((app.stop_after_millis(), app.surely_stopped_after_millis()), (Some(60_000), Some(93_000)));
+    assert_eq!(app.stop_after_millis(), Some(60_000));
     assert_eq!((plain.lease_over_millis(), app.lease_over_millis()), (None, Some(67_600)));
     let grace_after = [59_999, 60_000, 62_000, 90_000].map(|silence| app.isolated_grace_millis(silence));
     assert_eq!(grace_after, [None, Some(3_000), Some(1_000), Some(0)]);

@@ -37,7 +37,7 @@ fn files_and_pushed_images_are_stored_read_back_and_hidden_from_marathons_client
     assert_eq!(*PackedApp::of(&app).unpack(), app);
     assert!(app::unknown_fields(&json!(app)).is_empty());
     assert_eq!(app::create(&json!(app), &pushed(1)).unwrap(), app);
-    assert!(app.has_fields_after_0_3() && app.without_extensions().trees().next().is_none());
+    assert!(app.without_extensions().trees().next().is_none());
 }
 
 #[test]

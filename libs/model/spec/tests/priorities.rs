@@ -85,7 +85,7 @@ fn the_nearest_cap_of_priorities_applies_and_its_refusal_names_the_flag() {
     assert!(Policy::default().raised_priority(&app, &root).is_empty());
     assert!(capped(6).within(&capped(5)).raised_priority(&app, &root).is_empty());
     let found = Policy::default().within(&capped(5)).raised_priority(&app, &root);
-    assert!(found[0].message.contains("policy set / --max-priority 6"), "{found:?}");
+    assert!(found[0].message.contains("policies set / --max-priority 6"), "{found:?}");
 }
 
 #[test]

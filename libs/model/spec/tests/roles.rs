@@ -26,7 +26,7 @@ fn health_checks_of_a_role_are_those_of_an_app_and_reach_the_main_container() {
         create(&document(&json!([role]), &json!({"cmd": "true"})))
     };
     let job = with(json!({"path": "/ready"})).unwrap();
-    assert!(job.has_fields_after_0_3());
+    assert!(*job.without_extensions() != job);
     assert_eq!(create(&json!(job)).unwrap(), job);
     let app = job.role_definition(&gantry_spec::RunId::lowest(job.id.clone()), 0);
     assert_eq!((app.health_checks[0].port_index, app.health_checks[0].interval_seconds), (Some(0), 60));
@@ -131,7 +131,7 @@ fn a_role_has_no_secret_that_only_another_one_defines() {
 /// Masters keep a definition for each role whose instances have places.
 #[test]
 fn the_size_of_a_job_is_limited_by_the_number_of_its_roles() {
-    let run = json!({"cmd": "true", "env": {"LARGE": "x".repeat(600 << 10)}});
+    let run = json!({"cmd": "true", "env": Value::from_iter((0..6).map(|n| (format!("LARGE{n}"), "x".repeat(100 << 10))))});
     let roles = |count: usize| (0..count).map(|n| json!({"name": format!("r{n}")})).collect::<Value>();
     assert!(create(&document(&roles(1), &run)).is_ok() && create(&document(&roles(3), &run)).is_ok());
     let violations = create(&document(&roles(4), &run)).unwrap_err();

@@ -43,7 +43,7 @@ fn routes_lead_to_ports_by_name_or_index_and_are_an_extension() {
     let expected = ["shop.example.com > 0", "*.example.com/admin > admin", "53/tcp > 1", "53/udp > stats"];
     assert_eq!(shown(&AppRouting::of(&app).routes), expected);
     assert_eq!(app::create(&json!(app), &Features::default()).unwrap(), app);
-    assert!(app.has_fields_after_0_3() && !app.has_run_extensions());
+    assert!(!app.has_run_extensions());
     assert_eq!(json!(app.without_extensions()).get("routes"), None);
 }
 

@@ -41,7 +41,7 @@ fn each_field_is_stored_read_back_and_hidden_from_marathons_clients() {
         assert_eq!(*PackedApp::of(&app).unpack(), app);
         assert!(app::unknown_fields(&json!(app)).is_empty(), "{fields}");
         assert_eq!(create(&json!(app)).unwrap(), app);
-        assert!(app.has_fields_after_0_3() && !app.without_extensions().has_fields_after_0_3(), "{fields}");
+        assert!(app.has_extensions() && !app.without_extensions().has_extensions(), "{fields}");
     }
 }
 

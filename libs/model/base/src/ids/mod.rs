@@ -676,6 +676,11 @@ impl FromStr for KeyId {
 
 serde_as_text_or_parts!(KeyId, [u8; 16], id => id.0, KeyId);
 
+/// Whether a name is like `..`, which clients resolve if it is a segment of an address.
+pub fn is_only_dots(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte == b'.')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,11 +4,6 @@
 //! The end of a name is its unit: `_BYTES_MAX`, `_SECONDS_MAX`, `_MILLIS_MAX`, otherwise it is a count. "422
 //! beyond" means that a request above the limit is refused with that status.
 
-mod of_release_0_6;
-
-#[doc(hidden)]
-pub use of_release_0_6::*;
-
 // The replicated state. `apply` checks these limits, so a release that changes one refuses commands that
 // other masters accept: each change needs a format of its own.
 

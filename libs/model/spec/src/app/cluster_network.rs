@@ -17,7 +17,7 @@ pub const INTERNAL_LABEL: &str = "GANTRY_INTERNAL";
 /// The label that names the tasks `VALUE-1`, `VALUE-2` and so on, and gives the app's names a record for each.
 pub const REPLICAS_LABEL: &str = "GANTRY_REPLICAS";
 /// The label that is `true` for an app without names.
-pub const UNNAMED_LABEL: &str = "GANTRY_UNNAMED";
+pub(crate) const UNNAMED_LABEL: &str = "GANTRY_UNNAMED";
 /// The label that is `true` if the kernel passes published ports to the tasks of its machine, which keeps the client's address.
 pub const DIRECT_PORTS_LABEL: &str = "GANTRY_DIRECT_PORTS";
 /// The label with the id of the app whose network namespace the containers use.
@@ -27,7 +27,7 @@ pub const SEGMENTS_MAX: usize = 64;
 /// The domain of the names of service addresses.
 pub const SERVICE_DOMAIN: &str = "marathon.l4lb.thisdcos.directory";
 /// The beginning of the labels that give a port a service address.
-pub const SERVICE_LABEL_PREFIX: &str = "VIP_";
+pub(crate) const SERVICE_LABEL_PREFIX: &str = "VIP_";
 
 /// The name and the port that a `VIP_n` label asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use base::cold::ColdSort;
 use base::ids::GroupId;
 use base::time::Timestamp;
 use serde_json::Value;
@@ -312,7 +311,7 @@ impl Resolver<'_> {
         let paths: Vec<String> = given.iter().map(absolute).collect();
         self.found.extend(validate::group_dependencies(&at, &paths));
         let mut ids: Vec<GroupId> = paths.iter().filter_map(|path| GroupId::parse(path).ok()).collect();
-        ids.cold_sort();
+        ids.sort();
         ids.dedup();
         Some(ids)
     }

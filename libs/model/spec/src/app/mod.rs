@@ -18,6 +18,7 @@ pub mod model;
 mod normalize;
 pub mod pattern;
 pub mod pod;
+pub(crate) mod program_size;
 mod raw;
 mod read;
 pub mod routing;
@@ -245,6 +246,7 @@ fn complete_app(
     // Only an update or a document that was read has the field. One that replaces no task for another reason, such as scaling, keeps the images.
     let updated = current.filter(|_| raw.pushed_images.is_some());
     let mut app = normalize::finish(raw)?;
+    Violations::check(program_size::app_violations(&app))?;
     // A document does not take back what the autoscaler has decided. It can only suspend the app, or start it.
     if let Some(bounds) = app.autoscale.filter(|_| app.instances > 0) {
         let running = current.map(|current| current.instances).filter(|instances| *instances > 0);

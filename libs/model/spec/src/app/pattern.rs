@@ -7,8 +7,9 @@
 //! [`is_match`] results, so that a task that is started again and again costs nothing more.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use regex::{Error, Regex, RegexBuilder};
 use regex_syntax::hir::{Class, Hir, HirKind};
 
@@ -65,7 +66,7 @@ static RESULTS: Mutex<LruCache<Arc<str>, Option<bool>, RESULT_CACHE_BYTES_MAX>> 
 
 /// Compiles a pattern, or returns it from the cache. The cache only saves time.
 pub fn compile(text: &str) -> Compiled {
-    let cache = || COMPILED.lock().unwrap_or_else(PoisonError::into_inner);
+    let cache = || COMPILED.lock();
     if let Some(compiled) = cache().get(text) {
         return compiled.clone();
     }
@@ -86,7 +87,7 @@ pub(crate) fn compile_new(text: &str) -> Result<Pattern, String> {
 /// Whether a pattern matches a whole value; `None` if it is no pattern. For a single value: the result is
 /// cached, and known for much longer than the compiled pattern.
 pub fn is_match(text: &str, value: &str) -> Option<bool> {
-    let cache = || RESULTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let cache = || RESULTS.lock();
     let key: Arc<str> = format!("{}:{text}{value}", text.len()).into();
     if let Some(result) = cache().get(&key) {
         return *result;
@@ -119,7 +120,7 @@ fn build(pattern: &str, bytes: usize) -> Result<Regex, Error> {
 }
 
 /// Checks the syntax of a pattern without compiling it, and so without its size.
-pub fn check_syntax(text: &str) -> Result<(), PatternError> {
+pub(crate) fn check_syntax(text: &str) -> Result<(), PatternError> {
     match build(text, 0) {
         Ok(_) | Err(Error::CompiledTooBig(_)) => Ok(()),
         Err(_) => Err(PatternError::Syntax),

@@ -5,8 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use base::cold::ColdCollect;
-
 use super::model::*;
 use super::normalize::unreachable_strategy;
 use super::raw::{RawApp, RawContainer, RawDocker, RawLimit, RawLimits};
@@ -53,7 +51,7 @@ fn has_default_strategy(app: &App) -> bool {
 pub(super) fn with_known_checksums(mut artifacts: Vec<Artifact>, current: &[Artifact]) -> Vec<Artifact> {
     // Of several with one URI the first counts. A document may have tens of thousands of them.
     let known = current.iter().rev().map(|artifact| (artifact.uri.as_str(), artifact.sha256.as_ref()));
-    let known: BTreeMap<&str, Option<&String>> = known.cold_collect();
+    let known: BTreeMap<&str, Option<&String>> = known.collect();
     for artifact in artifacts.iter_mut().filter(|artifact| artifact.sha256.is_none()) {
         artifact.sha256 = known.get(artifact.uri.as_str()).copied().flatten().cloned();
     }

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use base::cold::ColdCollect;
 use serde_json::{Map, Value};
 
 use crate::app::pod::is_pod_document;
@@ -344,7 +343,7 @@ fn add_variable_hints(part: &Value, at: &str, env: &str, hints: &mut Vec<Hint>) 
 /// Adds the hint for variables that refer to secrets which the app does not name.
 fn add_secret_hint(app: &Value, hints: &mut Vec<Hint>) {
     let variables = app["env"].as_object().into_iter().flatten();
-    let names: BTreeSet<&str> = variables.filter_map(|(_, value)| value["secret"].as_str()).cold_collect();
+    let names: BTreeSet<&str> = variables.filter_map(|(_, value)| value["secret"].as_str()).collect();
     let undefined = names.into_iter().filter(|name| app["secrets"][*name].is_null()).map(Value::from);
     let secrets: Vec<String> = undefined.map(|name| format!("{name}: {{\"source\": {name}}}")).collect();
     if !secrets.is_empty() {

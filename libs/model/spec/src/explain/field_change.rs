@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use base::cold::ColdCollect;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -55,7 +54,7 @@ fn compare(path: &str, before: Option<&Value>, after: Option<&Value>, changes: &
     match (before, after) {
         _ if before == after => {}
         (Some(Value::Object(old)), Some(Value::Object(new))) if has_parts => {
-            let fields: BTreeSet<&String> = old.keys().chain(new.keys()).cold_collect();
+            let fields: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
             for field in fields {
                 let path = if path.is_empty() { field.clone() } else { format!("{path}.{field}") };
                 compare(&path, old.get(field), new.get(field), changes);

@@ -13,7 +13,7 @@ use crate::app::HIDDEN_VALUE;
 /// Parts of the names of variables, options, headers and labels with secrets.
 const NAMES: &str = r"pass|pwd|pw\b|secret|token|key|auth|credential|salt|cookie|signature|\bsig\b|pin\b";
 /// The longest value of a variable that is shown, in bytes: enough for `false`, `debug` or a port.
-const HARMLESS_BYTES_MAX: usize = 5;
+pub(super) const HARMLESS_BYTES_MAX: usize = 5;
 /// A word of the shell.
 const WORD: &str = r#"(?:"[^"]*"|'[^']*'|[^\s'"])+"#;
 
@@ -40,6 +40,11 @@ pub fn mask_urls(text: &str) -> String {
 /// Masks what looks like a password in a command or a similar text.
 pub fn mask_text(text: &str) -> String {
     IN_TEXT.replace_all(&mask_urls(text), format!("${{1}}{HIDDEN_VALUE}")).into_owned()
+}
+
+/// Whether a variable, a label or an option has a name like those of passwords.
+pub(super) fn is_secret_name(name: &str) -> bool {
+    SECRET_NAME.is_match(name)
 }
 
 /// Masks the value of the field at a path such as `healthChecks[0].command`.

@@ -4,4 +4,4 @@ pub mod document_hints;
 pub mod error_words;
 pub mod field_change;
 pub mod masking;
-pub mod spelling;
+pub mod text_mask;

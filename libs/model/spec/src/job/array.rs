@@ -6,7 +6,6 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use base::cold::ColdSort;
 use base::ids::RunId;
 use serde::{Deserialize, Serialize};
 
@@ -113,7 +112,7 @@ impl FromStr for ArrayIndexes {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let ranges = text.split(',').take(ARRAY_RANGES_MAX + 1).map(|part| IndexRange::parse(part.trim()));
         let mut ranges = ranges.collect::<Option<Vec<_>>>().ok_or(ArrayIndexesError::Syntax)?;
-        ranges.cold_sort();
+        ranges.sort();
         if let Some(pair) = ranges.windows(2).find(|pair| pair[1].first <= pair[0].last) {
             return Err(ArrayIndexesError::Overlap(pair[1].first));
         }

@@ -81,14 +81,14 @@ const MEANINGS: &[(&str, &str)] = &[
     ("docker", "An image to run with the Docker Engine."),
     ("image", "Required. The image."),
     ("privileged", "Gives the container all rights on the machine."),
-    ("forcePullImage", "Asks the registry for a newer image at each start."),
+    ("forcePullImage", "Asks the registry for a newer image for each run, even if the machine has one."),
     ("parameters", "Options of `docker run`."),
     ("key", "Required. The name of the option, without dashes."),
     ("parameters[].value", "Required. Its value."),
     ("ucr", "An image as the containerizer of Mesos takes it. The Docker Engine runs it."),
     ("image.id", "Required. The name of the image."),
     ("kind", "The kind of image."),
-    ("forcePull", "Asks the registry for a newer image at each start."),
+    ("forcePull", "Asks the registry for a newer image for each run, even if the machine has one."),
     ("volumes", "Directories of the container, as in `container.volumes` of an app."),
     ("networks", "The network of the task; without one it is that of the machine."),
     ("mode", "Required. `host`, `container/bridge`, or `container` with a `name`."),
@@ -219,7 +219,7 @@ pub fn json_schema() -> Value {
 }
 
 /// Returns the JSON Schema of a schedule.
-pub fn schedule_json_schema() -> Value {
+pub(crate) fn schedule_json_schema() -> Value {
     json_schema()["properties"]["schedules"]["items"].take()
 }
 

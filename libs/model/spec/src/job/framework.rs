@@ -68,14 +68,6 @@ impl Framework {
     }
 }
 
-impl App {
-    /// Whether this definition of a role is of a job with a framework.
-    pub fn has_framework(&self) -> bool {
-        let last = self.port_definitions.as_ref().and_then(|ports| ports.last());
-        last.is_some_and(|port| port.labels.contains_key(PORT_LABEL))
-    }
-}
-
 impl FromStr for Framework {
     type Err = String;
 
@@ -99,6 +91,10 @@ mod tests {
             job["roles"] = json!(roles);
         }
         job
+    }
+
+    fn has_framework(app: &crate::app::App) -> bool {
+        app.port_definitions.iter().flatten().any(|port| port.labels.contains_key(super::PORT_LABEL))
     }
 
     #[test]
@@ -127,9 +123,9 @@ mod tests {
         let mut job = create(&document("pytorch", &["worker"])).unwrap();
         let run = RunId::lowest(job.id.clone());
         let app = job.role_definition(&run, 0);
-        assert!(app.has_framework() && app.ports().len() == 1 && job.has_fields_after_0_3());
+        assert!(has_framework(&app) && app.ports().len() == 1);
         assert_eq!(job.without_extensions().framework, None);
         job.framework = None;
-        assert!(!job.role_definition(&run, 0).has_framework());
+        assert!(!has_framework(&job.role_definition(&run, 0)));
     }
 }

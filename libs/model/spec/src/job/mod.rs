@@ -24,7 +24,7 @@ pub use array::{ArrayIndexes, ArrayIndexesError, JobArray, index_name};
 pub use framework::Framework;
 pub use identity::InstanceIdentity;
 pub use model::*;
-pub use parameters::check_parameters;
+pub use parameters::{WITHHELD_INPUT_VARIABLE, check_parameters};
 pub use roles::*;
 
 pub use crate::primitives::cron;

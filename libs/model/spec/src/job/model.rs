@@ -311,7 +311,7 @@ pub enum ConcurrencyPolicy {
 const RESTARTS_DEFAULT: u32 = 10;
 
 impl RestartSpec {
-    /// Whether it says when tasks return to the queue, which masters before 0.5 cannot store.
+    /// Whether it says when tasks return to the queue.
     pub fn has_requeue_rules(&self) -> bool {
         self.requeue_exit_code.is_some() || self.requeue_interrupted.is_some()
     }
@@ -356,7 +356,7 @@ impl Job {
         self.schedules.iter().find(|schedule| schedule.enabled)
     }
 
-    /// Whether the job names sidecars or init containers, which masters before 0.4 cannot store.
+    /// Whether the job names sidecars or init containers.
     pub fn has_several_containers(&self) -> bool {
         let is_named = |role: &RoleSpec| role.init_containers.is_some() || role.sidecars.is_some();
         !self.run.init_containers.is_empty()
@@ -364,8 +364,8 @@ impl Job {
             || self.roles.iter().any(is_named)
     }
 
-    /// Whether a field is set that masters of 0.3.0 cannot store.
-    pub fn has_fields_after_0_3(&self) -> bool {
+    /// Whether a field is set that Metronome lacks, beyond roles and the limits of a run.
+    fn has_further_extensions(&self) -> bool {
         if self.has_health_checks() || self.roles.iter().any(|role| role.restart.is_some()) {
             return true;
         }
@@ -375,25 +375,22 @@ impl Job {
             || self.framework.is_some()
             || self.saves_files()
             || self.priority != 0
-            || self.has_fields_after_0_6()
+            || self.queue_priority != 0
+            || self.is_elastic()
+            || self.has_backup_tasks()
             || self.run.best_effort
             || has_files
-    }
-
-    /// Whether masters of 0.5 would lose a field, or not act on it.
-    pub fn has_fields_after_0_5(&self) -> bool {
-        self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.marker.is_some())
-            || !self.roles.is_empty() && self.run.restart.has_requeue_rules()
-    }
-
-    /// Whether masters of 0.6 would lose a field.
-    pub fn has_fields_after_0_6(&self) -> bool {
-        self.queue_priority != 0 || self.is_elastic() || self.has_backup_tasks()
     }
 
     /// Whether it is removed some time after its last run.
     pub fn is_temporary(&self) -> bool {
         self.labels.get(TEMPORARY_LABEL).is_some_and(|value| value == "true")
+    }
+
+    /// Whether it has variables whose values stand in the definition.
+    pub fn has_plain_variables(&self) -> bool {
+        let has_any = |run: &RunSpec| run.env.values().any(|value| matches!(value, EnvValue::Plain(_)));
+        has_any(&self.run) || self.roles.iter().any(|role| has_any(&role.run(&self.run)))
     }
 
     /// Returns the number of the run that its runs are a part of ([`PART_OF_LABEL`]).
@@ -407,7 +404,7 @@ impl Job {
         let RestartSpec { policy, active_deadline_seconds, .. } = restart;
         let plain_restart = RestartSpec { policy, active_deadline_seconds, ..RestartSpec::default() };
         let is_plain = max_run_seconds.is_none() && restart == plain_restart;
-        if is_plain && !self.needs_roles() && !self.has_fields_after_0_3() {
+        if is_plain && !self.needs_roles() && !self.has_further_extensions() {
             return Cow::Borrowed(self);
         }
         let mut job = self.clone();

@@ -10,6 +10,9 @@ use crate::app::EnvValue;
 use crate::limits::RUN_PARAMETERS_BYTES_MAX;
 use crate::validation::violation::{Violation, Violations};
 
+/// The variable of a run whose client has input that it does not pass on. A task that has it must not find its input empty.
+pub const WITHHELD_INPUT_VARIABLE: &str = "GANTRY_INPUT_WITHHELD";
+
 const PARAMETERS: Schema = Schema::Object(&[SchemaField::Required("env", Schema::Map(&Schema::EnvValue))]);
 
 /// Validates the variables of a single run.

@@ -20,7 +20,7 @@ pub fn sandbox_path(text: &str) -> Option<PathBuf> {
 }
 
 impl Job {
-    /// Whether it has results or a checkpoint, which need masters of 0.5.
+    /// Whether it has results or a checkpoint.
     pub fn saves_files(&self) -> bool {
         self.results.is_some() || self.checkpoint.is_some()
     }

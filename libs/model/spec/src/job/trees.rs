@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use base::cold::ColdCollect;
 use base::ids::TreeId;
 
 use super::model::Job;
@@ -31,7 +30,7 @@ impl Job {
     /// for.
     pub fn with_pushed_images(&self, find: impl Fn(&str) -> Option<TreeId>) -> Option<Self> {
         let found = self.images().filter_map(|name| find(name).map(|tree| (name.to_owned(), tree)));
-        let found: BTreeMap<String, TreeId> = found.cold_collect();
+        let found: BTreeMap<String, TreeId> = found.collect();
         (!found.is_empty()).then(|| {
             let mut job = self.clone();
             job.run.pushed_images = found;

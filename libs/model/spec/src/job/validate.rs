@@ -13,14 +13,15 @@ use super::roles::{RolePort, RoleSpec};
 use super::schema::ERRORS_MAX;
 use crate::app::devices::check_requested_kind;
 use crate::app::pattern::compile_new;
+use crate::app::program_size::{ProgramInput, label_violations};
 use crate::app::{
     EnvValue, NetworkMode, PodVolume, Protocol, TaskFiles, UnreachableStrategy, Volume, check_docker_label,
     job_container_violations, persistent_volume_violations, role_check_violations,
 };
 use crate::limits::{
-    CONSTRAINTS_MAX, CONTAINERS_MAX, DEPENDENCIES_MAX, DEVICE_KINDS_MAX, ID_BYTES_MAX, ID_SEGMENTS_MAX,
-    JOB_INSTANCES_MAX, JOB_PORTS_MAX, JOB_ROLES_BYTES_MAX, NOTICE_SECONDS_MAX, PATTERNS_BYTES_MAX, PORTS_MAX,
-    ROLES_MAX, STOP_AFTER_SECONDS_MAX, VOLUMES_MAX,
+    CONSTRAINTS_MAX, CONTAINERS_MAX, CRON_BYTES_MAX, DEPENDENCIES_MAX, DEVICE_KINDS_MAX, ID_BYTES_MAX,
+    ID_SEGMENTS_MAX, JOB_INSTANCES_MAX, JOB_PORTS_MAX, JOB_ROLES_BYTES_MAX, NOTICE_SECONDS_MAX,
+    PATTERNS_BYTES_MAX, PORTS_MAX, ROLES_MAX, STOP_AFTER_SECONDS_MAX, VOLUMES_MAX,
 };
 use crate::task::template::MAIN_CONTAINER;
 use crate::validation::violation::{Violation, all_distinct};
@@ -36,8 +37,13 @@ const STARTING_DEADLINE_SECONDS_MIN: u32 = 60;
 /// Returns the violations of a schedule that has the right shape. `at` is its path.
 pub(super) fn schedule_values(schedule: &Value, at: &str) -> Vec<Violation> {
     let text = |name: &str| schedule.get(name).and_then(Value::as_str);
-    let cron = text("cron").and_then(|cron| cron.parse::<Cron>().err());
-    let cron = cron.map(|error| Violation::new(format!("{at}/cron"), error.to_string()));
+    let cron = text("cron").and_then(|cron| {
+        if cron.len() > CRON_BYTES_MAX {
+            return Some(format!("Can not read cron expression: it is longer than {CRON_BYTES_MAX} bytes"));
+        }
+        cron.parse::<Cron>().err().map(|error| error.to_string())
+    });
+    let cron = cron.map(|message| Violation::new(format!("{at}/cron"), message));
     let zone = text("timezone").filter(|zone| time_zone(zone).is_none());
     let zone = zone.map(|zone| {
         let message = format!("No time zone found with this id: \"{zone}\"");
@@ -154,7 +160,9 @@ pub(super) fn rules(job: &Job) -> Vec<Violation> {
         let ports = role.port_definitions.len();
         found.extend(role_check_violations(at, &role.health_checks, ports, run.docker.is_some()));
     }
+    found.extend(label_violations(&job.labels));
     for (at, run) in &runs {
+        found.extend(ProgramInput { cmd: run.cmd.as_deref(), args: &run.args, env: &run.env }.violations(at));
         found.extend(TaskFiles::violations(&run.files, at, run.docker.is_some() || run.ucr.is_some()));
     }
     let schedules = schedules.iter().take(ERRORS_MAX).enumerate();

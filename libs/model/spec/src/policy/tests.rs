@@ -13,7 +13,7 @@ fn refused(policy: &Policy, document: Value) -> Vec<String> {
     let features = Features { enabled: ["external_volumes".to_owned()].into(), ..Features::default() };
     let app = app::create(&whole, &features).unwrap();
     let found = policy.violations(&app);
-    assert!(found.iter().all(|one| one.message.contains("clusterctl policy set /shop --")), "{found:?}");
+    assert!(found.iter().all(|one| one.message.contains("clusterctl policies set /shop --")), "{found:?}");
     found.into_iter().map(|one| one.path).collect()
 }
 
@@ -275,8 +275,8 @@ fn a_container_chooses_its_name_in_a_network_with_others_only_if_allowed() {
         let mut document = docker(&parameters);
         (document["id"], document["networks"]) = ("/shop/web".into(), networks);
         let app = app::create(&document, &Features::default()).unwrap();
-        assert_eq!(Policy::strict().taken_names(&app).len(), refused, "{document}");
-        assert!(Policy::default().taken_names(&app).is_empty(), "{document}");
+        assert_eq!(Policy::strict().taken_names_and_host_name(&app).len(), refused, "{document}");
+        assert!(Policy::default().taken_names_and_host_name(&app).is_empty(), "{document}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Metronome's cron dialect (metronome.md section 4): five fields and an optional year, in a time zone.
 //!
-//! - A day must match both the day of the month and the weekday, as in Metronome. [`Cron::with_days_of_crontab`] gives cron's rule.
+//! - A day must match both the day of the month and the weekday, as in Metronome. `Cron::with_days_of_crontab` gives cron's rule.
 //! - Changes of the clock are handled as cron does. A fixed time, such as 02:30, comes once on each day: at the end of the gap if the
 //!   clock skips it, and the first time if the clock shows it twice. An interval, which has `*` in its minute or hour, is due whenever
 //!   the clock shows a time that matches.
@@ -334,7 +334,7 @@ impl Cron {
 
     /// Returns the expression as a crontab reads it: if it names both a day of the month and a weekday, either is enough.
     #[must_use]
-    pub fn with_days_of_crontab(&self) -> Self {
+    pub(crate) fn with_days_of_crontab(&self) -> Self {
         Self { takes_either_day: self.names_both_days, ..self.clone() }
     }
 

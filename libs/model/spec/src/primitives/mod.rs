@@ -4,6 +4,6 @@ pub mod cluster_label;
 pub mod cron;
 pub mod lru;
 pub mod resources;
-pub(crate) mod units;
+pub mod units;
 
 pub use base::{hex, random, tagged, time};

@@ -1,5 +1,7 @@
 //! Parses booleans, and numbers with units, as people write them.
 
+use jiff::{Span, SpanTotal, Unit};
+
 /// Parses `true`, `yes`, `on`, `1` and their opposites, in any case.
 pub fn parse_flag(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
@@ -23,17 +25,20 @@ pub fn parse_mebibytes(text: &str) -> Option<f64> {
     Some(number * 1024_f64.powi(power))
 }
 
-/// Parses a duration such as `90`, `90s` or `1.5m`, in seconds.
-pub(crate) fn parse_seconds(text: &str) -> Option<f64> {
-    let (number, unit) = split_unit(text)?;
-    let factor = match unit {
-        "" | "s" => 1.0,
-        "m" | "min" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        _ => return None,
+/// Parses a duration such as `90`, `500ms`, `1.5m` or `1h30m`, in seconds. Files and options share this grammar.
+pub fn parse_seconds(text: &str) -> Option<f64> {
+    // The library would read `1,000s` as one second.
+    if text.contains(',') {
+        return None;
+    }
+    let span: Span = match split_unit(text) {
+        Some((seconds, "" | "s")) => return Some(seconds),
+        // The library takes no fraction of a day, and no number like `.5`.
+        Some((days, "d")) => return Some(days * 86_400.0),
+        Some((number, unit)) => format!("{number}{unit}").parse().ok()?,
+        None => text.trim().parse().ok()?,
     };
-    Some(number * factor)
+    span.total(SpanTotal::from(Unit::Second).days_are_24_hours()).ok()
 }
 
 /// Parses a number of CPUs, or of thousandths as Kubernetes writes them: `500m`.

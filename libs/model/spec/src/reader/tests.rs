@@ -60,7 +60,6 @@ fn saved_forms(text: &str) -> Vec<Vec<u8>> {
         text.into(),
         text.trim_end().into(),
         text.replace('\n', "\r").into(),
-        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         marked.into(),

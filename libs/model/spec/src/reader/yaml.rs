@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::cold::ColdCollect;
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 
 use super::SourceError;
@@ -144,7 +143,7 @@ fn entries(children: &[SourceNode]) -> Result<Vec<SourceEntry>, SourceError> {
         let key = key.text().ok_or_else(|| SourceError::new(line, message))?.to_owned();
         own.push(SourceEntry { key, line, node: node.clone() });
     }
-    let mut seen: BTreeSet<&str> = own.iter().map(|entry| entry.key.as_str()).cold_collect();
+    let mut seen: BTreeSet<&str> = own.iter().map(|entry| entry.key.as_str()).collect();
     let kept = merged.into_iter().rev().filter(|&entry| seen.insert(entry.key.as_str()));
     let mut all: Vec<SourceEntry> = kept.cloned().collect();
     all.reverse();

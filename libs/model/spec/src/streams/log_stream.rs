@@ -35,8 +35,6 @@ pub enum StreamFrame {
     Output(Box<LogOutput>),
     /// A part whose lines begin with their times, a gap, or the end. One that stops short of the next position repeats the last one.
     Log(LogFrame),
-    /// `t`: the agent is too old to send times and positions.
-    Untimed,
     /// `w`: why nothing comes, until the next frame of another kind.
     Interrupted(String),
     /// `x`: why the output, or its rest, is missing.
@@ -53,7 +51,6 @@ impl StreamFrame {
         let payload = match self {
             Self::Output(output) => format!("s{}", serde_json::json!(output)).into_bytes(),
             Self::Log(frame) => frame.encode(),
-            Self::Untimed => vec![b't'],
             Self::Interrupted(reason) => format!("w{reason}").into_bytes(),
             Self::Missing(reason) => format!("x{reason}").into_bytes(),
             Self::CaughtUp => vec![b'f'],
@@ -81,7 +78,6 @@ impl StreamFrame {
                 reader.push(payload);
                 Self::Log(reader.next_frame()?.ok_or(InvalidLogFrame)?)
             }
-            b't' => Self::Untimed,
             b'w' => Self::Interrupted(text()),
             b'x' => Self::Missing(text()),
             b'f' => Self::CaughtUp,

@@ -45,7 +45,7 @@ impl TaskUsageHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{MasterMessage, VERSION};
+    use crate::wire::MasterMessage;
 
     #[test]
     fn a_history_and_the_request_for_it_are_read_as_written() {
@@ -56,6 +56,6 @@ mod tests {
         assert_eq!(TaskUsageHistory::decode(&history.encode()), Some(history));
         assert_eq!(TaskUsageHistory::decode(b"a line\n"), None);
         let request: MasterMessage = MasterMessage::OpenUsage { stream: 7, tasks: vec![task] };
-        assert_eq!(MasterMessage::decode(&request.encode(VERSION).unwrap(), VERSION), Ok(request));
+        assert_eq!(MasterMessage::decode(&request.encode().unwrap()), Ok(request));
     }
 }

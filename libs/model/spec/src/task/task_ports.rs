@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use base::cold::ColdCollect;
 use base::ids::TaskId;
 use base::random::splitmix64;
 
@@ -69,7 +68,7 @@ pub fn task_ports<'a>(task: &TaskId, app: &'a App, host_ports: &[u16]) -> Vec<Ta
     let mut ports: Vec<TaskPort<'a>> = app.ports().into_iter().map(with_numbers).collect();
     if ports.iter().any(TaskPort::is_generated) {
         let numbers = ports.iter().flat_map(|port| [port.declared_or_zero(), port.published]);
-        let mut used: BTreeSet<u16> = numbers.cold_collect();
+        let mut used: BTreeSet<u16> = numbers.collect();
         for (port, nth) in ports.iter_mut().filter(|port| port.is_generated()).zip(0..) {
             port.published = generate(splitmix64(seed_of(task), nth), &mut used);
         }

@@ -1,5 +1,8 @@
 //! The instance template: what one instance of an app, a pod or a job needs and runs. Feasibility, placement and agents read
 //! nothing else, so they cannot tell the three apart. It is a view of a definition, which is also its stored and sent form.
+//!
+//! A pod is a service whose `App` has the field `pod`; its other fields hold the sums and the ports of all containers. Masters
+//! know only whole tasks. The agent runs each container as a task of its own (`TaskId::of_container`), and reports them as one.
 
 use std::borrow::{Borrow, Cow};
 use std::sync::LazyLock;
@@ -164,9 +167,14 @@ impl<'a> Template<'a> {
         self.0.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.marker.is_some())
     }
 
-    /// Whether it has a field that agents before protocol 10 would ignore.
-    pub fn has_fields_after_0_4(self) -> bool {
-        self.0.has_fields_after_0_4()
+    /// Whether it sets a field with a higher tag than `last`, or has pod sidecars or a volume for each agent or instance.
+    pub fn has_fields_after(self, last: u8) -> bool {
+        self.0.has_fields_after(last)
+    }
+
+    /// Whether it sets a field that only this release knows.
+    pub fn has_newest_fields(self) -> bool {
+        self.0.hooks.is_some() || self.0.task_drain_seconds.is_some()
     }
 
     /// Whether it is a pod with sidecars, which agents before protocol 10 would not start.

@@ -83,7 +83,7 @@ pub fn json_schema(fields: &[Field]) -> Value {
 }
 
 /// Returns the part of a schema that describes the field at `path`. Missing parts on the way are added.
-pub fn schema_at<'s>(schema: &'s mut Value, path: &str) -> &'s mut Value {
+pub(crate) fn schema_at<'s>(schema: &'s mut Value, path: &str) -> &'s mut Value {
     let mut place = schema;
     for step in path.split('.') {
         add_type(place, "object");

@@ -32,7 +32,7 @@ pub struct MissingGrant {
     pub grant: Grant,
 }
 
-/// Writes the option of `clusterctl policy set`, quoted for a shell.
+/// Writes the option of `clusterctl policies set`, quoted for a shell.
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');

@@ -32,17 +32,20 @@ pub struct MachineConditions {
     pub is_disk_silent: bool,
     /// The machine can start no more processes. Earlier masters ignore it.
     pub processes: Option<String>,
-    /// The cluster network is enabled, and does not work on this machine. This keeps no new tasks away. Since version 9.
+    /// The cluster network is enabled, and does not work on this machine. This keeps no new tasks away.
     pub network: Option<String>,
-    /// Logs cannot be archived or shipped. This keeps no new tasks away. Since version 10.
+    /// Logs cannot be archived or shipped. This keeps no new tasks away.
     pub logs: Option<String>,
-    /// The agent's dynamic ports on which other programs listen, sorted. No task is given one. Since version 11.
+    /// The agent's dynamic ports on which other programs listen, sorted. No task is given one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub busy_ports: Vec<u16>,
     /// Whether that silent disk has failed for so long that its volumes count as gone. A full one is not dead. The agent then ends
-    /// tasks without recording it. Since version 11.
+    /// tasks without recording it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_dead: bool,
+    /// The machine can't keep outsiders or other groups from its tasks. Since version 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub firewall: Option<String>,
 }
 
 tagged_fields!(MachineConditions {
@@ -57,6 +60,7 @@ tagged_fields!(MachineConditions {
     9 logs = None;
     10 busy_ports = Vec::new();
     11 is_disk_dead = false;
+    12 firewall = None;
 });
 
 /// The resources and properties of an agent. It can get new [tagged fields](base::tagged), like
@@ -80,22 +84,25 @@ pub struct AgentInfo {
     /// Further ports that tasks get if their app asks for them by number. Ranges like those of `ports`.
     #[serde(skip)]
     pub fixed_ports: Vec<(u16, u16)>,
-    /// The role that its resources are reserved for; empty if they are for all apps. Since version 8.
+    /// The role that its resources are reserved for; empty if they are for all apps.
     #[serde(skip)]
     pub role: String,
     /// The key of the certificate with which the agent has connected. The leader sets it; what an agent sends is
     /// ignored. Several simulated agents of one process have the same.
     #[serde(skip)]
     pub key: Option<KeyId>,
-    /// Its devices: GPUs, which `capacity` counts as well, and others. Earlier versions only count GPUs. Since version 8.
+    /// Its devices: GPUs, which `capacity` counts as well, and others. Earlier versions only count GPUs.
     #[serde(skip)]
     pub devices: Vec<Device>,
-    /// The CPU architectures whose programs the machine runs, as Docker names them, its own first. Since version 10.
+    /// The CPU architectures whose programs the machine runs, as Docker names them, its own first.
     #[serde(skip)]
     pub architectures: Vec<String>,
-    /// How its machine is reached from outside the cluster. Since version 11.
+    /// How its machine is reached from outside the cluster.
     #[serde(skip)]
     pub outside: OutsideAccess,
+    /// The leader sets it to that of the hello. Read it with [`Self::protocol`], since records of earlier releases have 0.
+    #[serde(skip)]
+    pub recorded_protocol: u16,
 }
 
 tagged_fields!(AgentInfo {
@@ -112,6 +119,7 @@ tagged_fields!(AgentInfo {
     21 devices = Vec::new();
     22 architectures = Vec::new();
     23 outside = OutsideAccess::default();
+    24 recorded_protocol = 0;
 });
 
 /// How a machine is reached from outside the cluster.
@@ -125,8 +133,10 @@ pub struct OutsideAccess {
     pub ingress: Option<SocketAddr>,
     /// Whether ufw or firewalld was active when the agent started.
     pub has_firewall: bool,
-    /// Whether its name is in no DNS but the cluster's, so that clients are given its address. Since version 12.
+    /// Whether its name is in no DNS but the cluster's, so that clients are given its address.
     pub is_name_unknown: bool,
+    /// The public address from which it has connected, if that is none of its own, as behind NAT. The leader sets it.
+    pub source_ip: Option<IpAddr>,
 }
 
 tagged_fields!(OutsideAccess {
@@ -135,6 +145,7 @@ tagged_fields!(OutsideAccess {
     3 ingress = None;
     4 has_firewall = false;
     5 is_name_unknown = false;
+    6 source_ip = None;
 });
 base::serde_as_tagged_fields!(OutsideAccess);
 
@@ -153,6 +164,21 @@ pub fn is_public_ip(ip: IpAddr) -> bool {
 }
 
 impl AgentInfo {
+    /// Returns all addresses from which its machine may connect to others.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let OutsideAccess { public_ips, other_ips, source_ip, .. } = &self.outside;
+        [&self.ip].into_iter().chain(public_ips).chain(other_ips).chain(source_ip).copied()
+    }
+
+    /// Records the address from which the agent has connected, whatever it has said itself.
+    pub fn set_source(&mut self, peer: IpAddr) {
+        self.outside.source_ip = None;
+        let peer = peer.to_canonical();
+        if is_public_ip(peer) && !self.addresses().any(|own| own == peer) {
+            self.outside.source_ip = Some(peer);
+        }
+    }
+
     /// Returns the `host` of its tasks, to which clients connect.
     pub fn task_host(&self) -> String {
         if self.outside.is_name_unknown { self.ip.to_string() } else { self.hostname.clone() }

@@ -46,14 +46,13 @@ pub struct RunTask {
     /// version 8.
     #[serde(skip)]
     pub rights: Option<Box<TaskRights>>,
-    /// Which instance of a job with roles, or of an indexed app, the task is. Since version 8.
+    /// Which instance of a job with roles, or of an indexed app, the task is.
     #[serde(skip)]
     pub identity: Option<Arc<InstanceIdentity>>,
-    /// The devices of the agent that the task has for itself. Since version 8.
+    /// The devices of the agent that the task has for itself.
     #[serde(skip)]
     pub devices: Vec<DeviceId>,
     /// The persistent volumes of a job's instance, or those that were moved or restored. Others follow from the id of the task.
-    /// Since version 8.
     #[serde(skip)]
     pub volumes: Option<VolumeKey>,
     /// When the masters have placed the task. Those that were restored from a backup do not know the tasks that were placed
@@ -64,13 +63,13 @@ pub struct RunTask {
     /// creating empty ones. Earlier agents ignore it.
     #[serde(skip)]
     pub has_data: bool,
-    /// The image to run, whatever its tag means now. Since version 9.
+    /// The image to run, whatever its tag means now.
     #[serde(skip)]
     pub image: Option<Box<ImagePin>>,
-    /// Where the instances of its gang are. Only sent of tasks that are about to be launched. Since version 9.
+    /// Where the instances of its gang are. Only sent of tasks that are about to be launched.
     #[serde(skip)]
     pub peers: Option<Arc<GangPeers>>,
-    /// The shared volumes that the task mounts. Since version 9.
+    /// The shared volumes that the task mounts.
     #[serde(skip)]
     pub shared_volumes: Vec<SharedCopy>,
 }
@@ -134,7 +133,7 @@ pub struct KillTask {
     pub task: TaskId,
     /// Time between SIGTERM and SIGKILL.
     pub grace_millis: u64,
-    /// What the task gets before SIGTERM, because its end is planned. Since version 8.
+    /// What the task gets before SIGTERM, because its end is planned.
     #[serde(skip)]
     pub notice: Option<Notice>,
     /// Why the task is killed, as it follows the word "killed" in the message about its end; empty if the leader does not know it.
@@ -142,7 +141,7 @@ pub struct KillTask {
     #[serde(skip)]
     pub reason: Cow<'static, str>,
     /// One word for the task itself, such as `evicted`, which the agent writes to [`Self::CAUSE_FILE`]. Empty if the task has nothing
-    /// to learn. Since version 12.
+    /// to learn.
     #[serde(skip)]
     pub cause: Cow<'static, str>,
 }

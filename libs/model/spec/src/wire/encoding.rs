@@ -1,13 +1,11 @@
-//! Encodes messages as the contents of frames. Up to version 4 of the protocol records are fixed structures, as serde writes them.
-//! Since version 8 they are [tagged fields](base::tagged), of which each side ignores those that it does not know,
-//! and the group of masters follows a hello and a welcome. Everything else is the same in all versions.
+//! Encodes messages as the contents of frames. Records are [tagged fields](base::tagged), of which each side ignores those that it
+//! does not know. Everything else is written as serde does.
 
 use base::tagged::{Error, UnknownFields, put, put_record, put_records, take, take_record, take_records};
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
 
 use super::{
-    AgentMessage, Assignments, Hello, MachineConditions, MasterMessage, OpenExec, OpenLog, VERSION_0_3,
+    AgentMessage, Assignments, Hello, MachineConditions, MasterMessage, OpenExec, OpenLog, VERSION_MIN,
     Welcome,
 };
 
@@ -20,18 +18,17 @@ const ASSIGNMENTS: u32 = 2;
 const OPEN_LOG: u32 = 5;
 const OPEN_EXEC: u32 = 10;
 
-/// Written where masters up to version 4 expect [`Hello::info`] and [`Hello::tasks`]: an agent without a name
-/// and without tasks. So they can read the hello of a newer agent, and answer that they have to be upgraded
-/// first. The hello of an agent of versions 5 to 7 is read in the same way, to refuse it.
-const FOR_OLD_MASTERS: [u8; 17] = [0; 17];
+/// An agent without a name and without tasks, where serde expects [`Hello::info`] and [`Hello::tasks`]. So serde reads the hello of
+/// every release, far enough to turn it away.
+const PLACEHOLDER: [u8; 17] = [0; 17];
 
 impl AgentMessage {
-    /// Encodes a message of an agent that speaks version `protocol`. A hello contains its own version.
-    pub fn encode(&self, protocol: u16) -> Result<Vec<u8>, Error> {
+    /// Encodes the message.
+    pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let mut out = Vec::new();
         match self {
-            Self::Hello(hello) if hello.protocol >= VERSION_0_3 => hello.put(&mut out)?,
-            Self::Reports(reports) if protocol >= VERSION_0_3 => {
+            Self::Hello(hello) if hello.protocol >= VERSION_MIN => hello.put(&mut out)?,
+            Self::Reports(reports) => {
                 put(&REPORTS, &mut out)?;
                 put_records(reports, &mut out)?;
             }
@@ -44,16 +41,14 @@ impl AgentMessage {
         Ok(out)
     }
 
-    /// Decodes a message of an agent that speaks version `protocol`. A hello contains its own version.
-    pub fn decode(frame: &[u8], protocol: u16) -> Result<Self, Error> {
+    /// Decodes a message.
+    pub fn decode(frame: &[u8]) -> Result<Self, Error> {
         let mut rest = frame;
         match take(&mut rest)? {
-            HELLO if take::<u16>(&mut &*rest)? >= VERSION_0_3 => {
+            HELLO if take::<u16>(&mut &*rest)? >= VERSION_MIN => {
                 Hello::take(rest).map(|hello| Self::Hello(Box::new(hello)))
             }
-            REPORTS if protocol >= VERSION_0_3 => {
-                take_records(&mut rest, UnknownFields::Ignore).map(Self::Reports)
-            }
+            REPORTS => take_records(&mut rest, UnknownFields::Ignore).map(Self::Reports),
             CONDITIONS => take_record(&mut rest, UnknownFields::Ignore).map(Self::Conditions),
             _ => postcard::from_bytes(frame),
         }
@@ -64,7 +59,7 @@ impl Hello {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         let Self { protocol, agent_id, cluster_id, fence, info, tasks, raft_group, conditions, copied_dir } =
             self;
-        put(&(HELLO, protocol, agent_id, cluster_id, fence, FOR_OLD_MASTERS), out)?;
+        put(&(HELLO, protocol, agent_id, cluster_id, fence, PLACEHOLDER), out)?;
         put_record(info, out)?;
         put_records(tasks, out)?;
         put(raft_group, out)?;
@@ -76,10 +71,10 @@ impl Hello {
 
     fn take(mut rest: &[u8]) -> Result<Self, Error> {
         let (protocol, agent_id, cluster_id, fence) = take(&mut rest)?;
-        let _: [u8; FOR_OLD_MASTERS.len()] = take(&mut rest)?;
+        let _: [u8; PLACEHOLDER.len()] = take(&mut rest)?;
         let info = take_record(&mut rest, UnknownFields::Ignore)?;
         let tasks = take_records(&mut rest, UnknownFields::Ignore)?;
-        let raft_group = take_group(protocol, &mut rest)?;
+        let raft_group = take(&mut rest)?;
         let conditions = if rest.is_empty() {
             MachineConditions::default()
         } else {
@@ -90,31 +85,24 @@ impl Hello {
     }
 }
 
-/// Reads the group that follows a hello or a welcome.
-fn take_group(protocol: u16, rest: &mut &[u8]) -> Result<Option<Uuid>, Error> {
-    if protocol < VERSION_0_3 || rest.is_empty() { Ok(None) } else { take(rest) }
-}
-
 impl<D> MasterMessage<D> {
-    /// Encodes a message to an agent that speaks version `protocol`.
-    pub fn encode(&self, protocol: u16) -> Result<Vec<u8>, Error>
+    /// Encodes the message.
+    pub fn encode(&self) -> Result<Vec<u8>, Error>
     where
         D: Serialize,
     {
         let mut out = Vec::new();
         match self {
-            Self::Welcome(welcome) if protocol >= VERSION_0_3 => {
+            Self::Welcome(welcome) => {
                 put(self, &mut out)?;
                 put(&welcome.raft_group, &mut out)?;
             }
-            Self::Assignments(Assignments { fence, complete, apps, to_run, to_kill })
-                if protocol >= VERSION_0_3 =>
-            {
+            Self::Assignments(Assignments { fence, complete, apps, to_run, to_kill }) => {
                 put(&(ASSIGNMENTS, fence, complete, apps), &mut out)?;
                 put_records(to_kill, &mut out)?;
                 put_records(to_run, &mut out)?;
             }
-            Self::OpenLog(request) if protocol >= VERSION_0_3 => {
+            Self::OpenLog(request) => {
                 put(&OPEN_LOG, &mut out)?;
                 put_record(request, &mut out)?;
             }
@@ -127,8 +115,8 @@ impl<D> MasterMessage<D> {
         Ok(out)
     }
 
-    /// Decodes a message to an agent that speaks version `protocol`.
-    pub fn decode<'de>(frame: &'de [u8], protocol: u16) -> Result<Self, Error>
+    /// Decodes a message.
+    pub fn decode<'de>(frame: &'de [u8]) -> Result<Self, Error>
     where
         D: Deserialize<'de>,
     {
@@ -136,17 +124,15 @@ impl<D> MasterMessage<D> {
         match take(&mut rest)? {
             WELCOME => {
                 let welcome: Welcome = take(&mut rest)?;
-                Ok(Self::Welcome(Welcome { raft_group: take_group(protocol, &mut rest)?, ..welcome }))
+                Ok(Self::Welcome(Welcome { raft_group: take(&mut rest)?, ..welcome }))
             }
-            ASSIGNMENTS if protocol >= VERSION_0_3 => {
+            ASSIGNMENTS => {
                 let (fence, complete, apps) = take(&mut rest)?;
                 let to_kill = take_records(&mut rest, UnknownFields::Ignore)?;
                 let to_run = take_records(&mut rest, UnknownFields::Ignore)?;
                 Ok(Self::Assignments(Assignments { fence, complete, apps, to_run, to_kill }))
             }
-            OPEN_LOG if protocol >= VERSION_0_3 => {
-                take_record::<OpenLog>(&mut rest, UnknownFields::Ignore).map(Self::OpenLog)
-            }
+            OPEN_LOG => take_record::<OpenLog>(&mut rest, UnknownFields::Ignore).map(Self::OpenLog),
             OPEN_EXEC => take_record::<OpenExec>(&mut rest, UnknownFields::Ignore).map(Self::OpenExec),
             _ => postcard::from_bytes(frame),
         }

@@ -12,27 +12,13 @@
 //! one.
 //!
 //! In an established session the agent sends a heartbeat, or its usage in place of it, every
-//! [`AGENT_HEARTBEAT_MILLIS`] (up to version 3 every [`LEADER_HEARTBEAT_MILLIS`]), and the leader answers
+//! [`AGENT_HEARTBEAT_MILLIS`], and the leader answers
 //! each at once. A leader that cannot read, because earlier messages wait for its log, still sends heartbeats
 //! in time.
 //!
 //! Versions: masters accept agents of [`VERSION_MIN`] to [`VERSION`] and send to each only what its version
 //! knows; an agent always speaks its own version. So masters are upgraded first, then agents.
-//! * Version 2 added [`AgentMessage::FindLeader`], [`MasterMessage::Masters`] and
-//!   [`MasterMessage::NotLeader`]; for an agent of version 1 a master that does not lead just closes the
-//!   connection.
-//! * Version 3 added [`AgentMessage::MissingDefinitions`]: the complete set contains no definitions of tasks
-//!   that the agent has listed in its hello.
-//! * Version 4 added [`AgentMessage::UsageChanges`], and agents send half as often.
-//! * Versions 5 to 7 were those of development builds, and are refused.
-//! * Version 8 encodes records as tagged fields, and added conditions, exec sessions, persistent volumes, devices, rights, histories
-//!   of usage and pre-pulls.
-//! * Version 9 added [`RunTask::image`], [`TaskReport::image`], [`AgentMessage::Ingress`], [`MasterMessage::Routes`],
-//!   [`MasterMessage::OpenTunnel`], [`AgentMessage::Renew`], [`MasterMessage::Renewed`], [`AgentMessage::Network`] and
-//!   [`MasterMessage::Network`].
-//! * Version 10 added [`AgentMessage::Volumes`].
-//! * Version 11 added [`Hello::conditions`].
-//! * Version 13 added [`Hello::copied_dir`] and [`MasterMessage::IdInUse`].
+//! Version 13 added [`Hello::copied_dir`], [`MasterMessage::IdInUse`] and [`MasterMessage::Firewall`].
 //!
 //! Logs, exec sessions, histories of usage and pre-pulls share the numbers of their streams and the messages that carry
 //! data from the agent.
@@ -43,12 +29,13 @@ mod byte_string;
 mod copied_directory;
 mod encoding;
 pub mod exec;
+pub mod firewall;
 pub mod network;
+mod past;
 mod reports;
 mod requests;
 mod restarts;
 mod rights;
-pub mod spoken;
 pub mod volume_copies;
 
 use std::net::SocketAddr;
@@ -71,34 +58,21 @@ pub use requests::*;
 pub use restarts::*;
 pub use rights::{TaskRights, TaskSecret};
 
+/// The default of an agent's `--transfer-port`. A Mesos agent on the same machine has 5051.
+pub const TRANSFER_PORT: u16 = 5052;
+
 /// Version of this protocol.
 pub const VERSION: u16 = 13;
-/// Version that release 0.7 speaks.
-pub const VERSION_0_7: u16 = 12;
-/// Version that release 0.6 speaks.
-pub const VERSION_0_6: u16 = 11;
-/// Version that release 0.5 speaks.
-pub const VERSION_0_5: u16 = 10;
-/// Version that release 0.4 speaks.
-pub const VERSION_0_4: u16 = 9;
-/// Version that release 0.3 speaks.
-pub const VERSION_0_3: u16 = 8;
-/// Version that release 0.2 speaks.
-pub const VERSION_0_2: u16 = 4;
-/// Oldest version of an agent that masters accept.
-pub const VERSION_MIN: u16 = 1;
+/// Oldest version of an agent that masters accept: that of the last release.
+pub const VERSION_MIN: u16 = 12;
 /// First bytes of a connection, so that other protocols are detected before anything is decoded.
 pub const MAGIC: [u8; 4] = *b"GNTY";
-/// Longest time between two messages of a leader that works on an agent's message, and of an agent up to
-/// version 3.
+/// Longest time between two messages of a leader that works on an agent's message.
 pub const LEADER_HEARTBEAT_MILLIS: u64 = 1_000;
-/// Longest time between two messages of an agent since version 4.
+/// Longest time between two messages of an agent.
 pub const AGENT_HEARTBEAT_MILLIS: u64 = 2_000;
 /// Time without a message after which either side closes the connection.
 pub const SESSION_TIMEOUT_MILLIS: u64 = 10_000;
-/// The first version in which only [`MasterMessage::Welcome`] and [`MasterMessage::Renewed`] extend a lease (`stopAfterSeconds`).
-/// Older agents take any message of the leader for that.
-pub const RENEWALS_SINCE: u16 = 9;
 /// Longest time for which a leader still renews leases after another one was elected.
 pub const LEADER_OVERLAP_MILLIS: u64 = 3_000;
 
@@ -135,23 +109,23 @@ pub enum AgentMessage {
     /// version 2.
     FindLeader,
     /// Tasks that the agent runs without knowing their definitions, because its checkpoints were lost and the
-    /// complete set did not contain them. Since version 3.
+    /// complete set did not contain them.
     MissingDefinitions(Vec<TaskId>),
     /// Like [`AgentMessage::Usage`], without the tasks whose usage is the same as last sent on this
-    /// connection. Since version 4.
+    /// connection.
     UsageChanges(Usage),
     /// What keeps new tasks away from the agent. Sent after the welcome if there is anything, and when it
-    /// changes. Since version 8.
+    /// changes.
     Conditions(MachineConditions),
     /// Allows the leader to send this many more messages of a client to its exec session, because the agent
-    /// has handled as many. Since version 8.
+    /// has handled as many.
     MoreInput {
         /// Number of the task stream.
         stream: u64,
         /// Number of additional messages.
         parts: u32,
     },
-    /// The end of a task stream that could not be opened, or is incomplete. Since version 8.
+    /// The end of a task stream that could not be opened, or is incomplete.
     StreamFailed {
         /// Number of the task stream.
         stream: u64,
@@ -162,17 +136,16 @@ pub enum AgentMessage {
     /// 8.
     VolumesRemoved(Vec<VolumeKey>),
     /// The state of the agent's ingress: an `IngressReport` of `libs/model/routes`, as JSON. The first one of a session asks for
-    /// [`MasterMessage::Routes`]. Since version 9.
+    /// [`MasterMessage::Routes`].
     Ingress(Vec<u8>),
-    /// A heartbeat that asks the leader to renew the leases of the agent's tasks (`stopAfterSeconds`). Since version 9.
+    /// A heartbeat that asks the leader to renew the leases of the agent's tasks (`stopAfterSeconds`).
     Renew {
         /// When it was sent, by a clock of the agent.
         sent_millis: u64,
     },
     /// A [`NetworkReport`](network::NetworkReport), as JSON. The first one of a session asks for [`MasterMessage::Network`].
-    /// Since version 9.
     Network(Vec<u8>),
-    /// A [`VolumeInventory`](volume_copies::VolumeInventory), as JSON. Sent after the welcome, and when it changes. Since version 10.
+    /// A [`VolumeInventory`](volume_copies::VolumeInventory), as JSON. Sent after the welcome, and when it changes.
     Volumes(Vec<u8>),
 }
 
@@ -188,9 +161,6 @@ pub enum StreamError {
     /// The task cannot serve the request: a simulated one runs no commands, for example.
     #[error("{0}")]
     Unsupported(String),
-    /// The agent is too old to know the request.
-    #[error("{0}")]
-    Outdated(String),
 }
 
 /// The identity of an agent, its capacity and its tasks.
@@ -208,10 +178,10 @@ pub struct Hello {
     pub info: AgentInfo,
     /// Every task that the agent knows: running, or ended and not yet acknowledged.
     pub tasks: Vec<TaskReport>,
-    /// The group of masters whose leader had `fence`, if it has said so. Since version 8.
+    /// The group of masters whose leader had `fence`, if it has said so.
     #[serde(skip)]
     pub raft_group: Option<Uuid>,
-    /// What the leader must know before it places the first task. Since version 11.
+    /// What the leader must know before it places the first task.
     #[serde(skip)]
     pub conditions: MachineConditions,
     /// The path of the agent's data directory, if that is a copy. Such an agent asks for no session: it only makes itself known.
@@ -256,23 +226,23 @@ pub enum MasterMessage<D = JsonApp> {
         /// Number of additional parts.
         parts: u32,
     },
-    /// The addresses of all masters: sent after the welcome, and when they change. Since version 2.
+    /// The addresses of all masters: sent after the welcome, and when they change.
     Masters {
         /// The addresses for agents. At most [`MASTERS_MAX`], like `dns`.
         rpc: Vec<SocketAddr>,
         /// The addresses for DNS.
         dns: Vec<SocketAddr>,
     },
-    /// This master does not lead; the last message of the connection. Since version 2.
+    /// This master does not lead; the last message of the connection.
     NotLeader {
         /// The leader's address for agents, if this master knows it.
         leader: Option<SocketAddr>,
         /// The term that the answer refers to: answers with a lower term are outdated.
         term: u64,
     },
-    /// Starts an exec session. Since version 8.
+    /// Starts an exec session.
     OpenExec(OpenExec),
-    /// A message of the client of an exec session. Since version 8.
+    /// A message of the client of an exec session.
     Input {
         /// Number of the task stream.
         stream: u64,
@@ -280,38 +250,40 @@ pub enum MasterMessage<D = JsonApp> {
         #[serde(with = "byte_string")]
         data: Vec<u8>,
     },
-    /// Persistent volumes to delete. Repeated until the agent answers. Since version 8.
+    /// Persistent volumes to delete. Repeated until the agent answers.
     RemoveVolumes(Vec<VolumeKey>),
     /// Requests what tasks have used within the last hour. The agent sends one
-    /// [part](crate::streams::usage_history::TaskUsageHistory) for each task that it has measured. Since version 8.
+    /// [part](crate::streams::usage_history::TaskUsageHistory) for each task that it has measured.
     OpenUsage {
         /// Number of the task stream.
         stream: u64,
         /// The tasks, which may have ended.
         tasks: Vec<TaskId>,
     },
-    /// Requests that the agent pulls an image. The end of the stream is the answer. Since version 8.
+    /// Requests that the agent pulls an image. The end of the stream is the answer.
     PrePull(PrePull<D>),
-    /// A part of the routing table, for an agent that has sent [`AgentMessage::Ingress`]. Since version 9.
+    /// A part of the routing table, for an agent that has sent [`AgentMessage::Ingress`].
     Routes(RoutesPart),
     /// Requests a tunnel: a further connection for bulk data, on which the leader calls the agent. The agent ends the stream only
-    /// if it cannot connect. Since version 9.
+    /// if it cannot connect.
     OpenTunnel {
         /// Number of the task stream, which the agent names on the new connection.
         stream: u64,
     },
-    /// Answers [`AgentMessage::Renew`]. Since version 9.
+    /// Answers [`AgentMessage::Renew`].
     Renewed {
         /// The time in the request, from which the leases count now.
         sent_millis: u64,
     },
-    /// A part of the [`NetworkTable`](network::NetworkTable), for an agent that has sent [`AgentMessage::Network`]. Since version 9.
+    /// A part of the [`NetworkTable`](network::NetworkTable), for an agent that has sent [`AgentMessage::Network`].
     Network(RoutesPart),
     /// Like [`Self::Refused`], because another agent with this id is connected. Since version 13.
     IdInUse {
         /// What a person has to do.
         reason: String,
     },
+    /// A part of the [`FirewallTable`](firewall::FirewallTable), for an agent that has sent [`AgentMessage::Network`]. Since version 13.
+    Firewall(RoutesPart),
 }
 
 /// A part of a `RoutingTable` of `libs/model/routes` or of a network table, which may be larger than a frame. In version 9 the parts make
@@ -359,6 +331,7 @@ impl<D> MasterMessage<D> {
             Self::Renewed { sent_millis } => MasterMessage::Renewed { sent_millis },
             Self::Routes(part) => MasterMessage::Routes(part),
             Self::Network(part) => MasterMessage::Network(part),
+            Self::Firewall(part) => MasterMessage::Firewall(part),
             Self::PrePull(PrePull { stream, app, rights }) => {
                 MasterMessage::PrePull(PrePull { stream, app: form(app)?, rights })
             }
@@ -382,7 +355,7 @@ pub struct Welcome {
     /// The DNS domain of the cluster, `mesos`.
     pub dns_domain: String,
     /// The group of masters that the leader belongs to. It tells clusters apart that were restored from one backup, and
-    /// have the same cluster id and epoch. Since version 8.
+    /// have the same cluster id and epoch.
     #[serde(skip)]
     pub raft_group: Option<Uuid>,
 }

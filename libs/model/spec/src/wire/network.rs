@@ -171,7 +171,7 @@ pub struct NetworkMachine {
     pub endpoint: SocketAddr,
     /// The addresses of its containers.
     pub subnet: Ipv4Net,
-    /// Its host name. Masters before 0.5 send none.
+    /// Its host name. A table that an agent before 0.5 has saved has none.
     #[serde(default)]
     pub host: String,
 }

@@ -32,29 +32,29 @@ pub struct TaskReport {
     /// Not set by agents of this release: the leader decides to kill unhealthy tasks and knows the reason.
     /// Kept for the format.
     pub unhealthy_kill: bool,
-    /// How the task exited, if it was started and its runtime knows. Since version 8.
+    /// How the task exited, if it was started and its runtime knows.
     #[serde(skip)]
     pub exit: Option<TaskExit>,
     /// How often the kernel has killed a process of the task until now because the task used up its memory. Since
     /// version 8.
     #[serde(skip)]
     pub memory_kills: u32,
-    /// The image of the container, once it has started. Since version 9.
+    /// The image of the container, once it has started.
     #[serde(skip)]
     pub image: Option<Box<TaskImage>>,
-    /// Why the task has failed, if the agent knows. Since version 9.
+    /// Why the task has failed, if the agent knows.
     #[serde(skip)]
     pub fault: Option<TaskFault>,
-    /// Of a task with several containers: those that were begun, in their order. Since version 9.
+    /// Of a task with several containers: those that were begun, in their order.
     #[serde(skip)]
     pub containers: Box<[ContainerReport]>,
-    /// Of a task that restarts in place, once its container has exited or was asked to. Since version 10.
+    /// Of a task that restarts in place, once its container has exited or was asked to.
     #[serde(skip)]
     pub restarts: Option<Box<super::TaskRestarts>>,
-    /// Of a batch that has ended: how many indexes succeeded before the one with which it ended, if that is known. Since version 10.
+    /// Of a batch that has ended: how many indexes succeeded before the one with which it ended, if that is known.
     #[serde(skip)]
     pub passed: Option<u16>,
-    /// Of a run's task that has ended: what it has used, if that was measured. Since version 12.
+    /// Of a run's task that has ended: what it has used, if that was measured.
     #[serde(skip)]
     pub used: Option<Box<TotalUse>>,
     /// Whether the task could write to a volume, and got SIGKILL because its grace period was over. Since version 13.

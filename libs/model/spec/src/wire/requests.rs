@@ -6,7 +6,6 @@ use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::TaskRights;
-use super::{VERSION_0_3, VERSION_MIN};
 use crate::app::JsonApp;
 use crate::wire::exec::{ExecOptions, TerminalSize};
 
@@ -40,7 +39,7 @@ pub struct OpenLog {
     #[serde(skip)]
     pub contains: Option<String>,
     /// Read the spool of a task of an attached run instead of a log ([`crate::streams::run_output`]). `after` confirms all output before
-    /// it, and without `follow` nothing else happens. Since version 9.
+    /// it, and without `follow` nothing else happens.
     #[serde(skip)]
     pub is_spool: bool,
     /// Send [a frame](crate::streams::log_frame::LogFrame::Gap) where rotation has dropped output. Earlier agents ignore it.
@@ -81,15 +80,6 @@ impl OpenLog {
             marks_gaps: false,
         }
     }
-
-    /// Returns the oldest version of an agent that knows every part of the request.
-    pub fn version(&self) -> u16 {
-        if self.is_spool {
-            return 9;
-        }
-        let is_plain = self.since.is_none() && !self.has_times && !self.has_positions && self.after.is_none();
-        if is_plain { VERSION_MIN } else { VERSION_0_3 }
-    }
 }
 
 /// A request to run a command in a task, with the rights and the environment of the task.
@@ -105,7 +95,7 @@ pub struct OpenExec {
     pub terminal: Option<TerminalSize>,
     /// Whether the client sends input; otherwise the command reads an empty one.
     pub has_input: bool,
-    /// Since version 10.
+    /// How the command is run, if not in the plain way.
     #[serde(skip)]
     pub options: Option<Box<ExecOptions>>,
 }
@@ -120,11 +110,6 @@ tagged_fields!(OpenExec {
 });
 
 impl OpenExec {
-    /// Returns the oldest version of an agent that knows every part of the request.
-    pub fn version(&self) -> u16 {
-        if self.options.is_some() { 10 } else { VERSION_0_3 }
-    }
-
     /// Whether it asks for the container's own program.
     pub fn attaches(&self) -> bool {
         self.options.as_ref().is_some_and(|options| options.attach)
@@ -144,7 +129,10 @@ pub struct PrePull<D = JsonApp> {
 }
 
 /// Standard output or standard error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr,
+)]
+#[strum(serialize_all = "lowercase")]
 pub enum LogFile {
     /// Standard output.
     Stdout,
@@ -158,10 +146,7 @@ impl LogFile {
 
     /// Returns the name in the REST API, on the command line and in sandboxes.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Stdout => "stdout",
-            Self::Stderr => "stderr",
-        }
+        self.into()
     }
 
     /// Returns the output with exactly this name.

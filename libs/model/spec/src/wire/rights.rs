@@ -15,11 +15,11 @@ pub struct TaskRights {
     pub policy: Policy,
     /// The secrets that the definition refers to; none if the cluster has none.
     pub secrets: Vec<TaskSecret>,
-    /// The group whose user id the task of a run has, if it may not be root and names no user. Since version 10.
+    /// The group whose user id the task of a run has, if it may not be root and names no user.
     pub user_group: Option<GroupId>,
-    /// The Unix users that the tokens of others are bound to, if it may not be root and names a user. Since version 11.
+    /// The Unix users that the tokens of others are bound to, if it may not be root and names a user.
     pub reserved_users: Vec<String>,
-    /// The cluster's [logins](crate::task::registry) for the registries of its images. Since version 12.
+    /// The cluster's [logins](crate::task::registry) for the registries of its images.
     pub logins: Vec<TaskSecret>,
 }
 

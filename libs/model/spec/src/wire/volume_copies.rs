@@ -12,7 +12,7 @@ use crate::task::volumes::VolumeKey;
 /// Days for which an agent keeps what an ended task of an app has written outside its volumes. That outlasts a holiday.
 pub const APP_COPY_DAYS: u64 = 30;
 /// The same for a task of a run, whose results stay as long.
-pub const RUN_COPY_DAYS: u64 = 7;
+pub(crate) const RUN_COPY_DAYS: u64 = 7;
 
 /// Every copy on an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -97,7 +97,7 @@ impl HealthCheck {
     /// Returns how many failures in a row end the task; `None` if it goes on however many there are. Marathon's own checks end it
     /// when there are more than the maximum, and never with a maximum of 0. The others end it when the maximum is reached, and at
     /// the first failure with a maximum of 0.
-    pub fn failures_to_end_task(&self) -> Option<u32> {
+    pub(crate) fn failures_to_end_task(&self) -> Option<u32> {
         match self.max_consecutive_failures {
             0 if self.is_external() => None,
             max_failures if self.is_external() => max_failures.checked_add(1),

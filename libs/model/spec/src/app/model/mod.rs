@@ -113,8 +113,11 @@ pub struct Constraint {
 }
 
 /// The operator of a constraint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[strum(serialize_all = "SCREAMING_SNAKE_CASE")]
 pub enum Operator {
     Unique,
     Cluster,
@@ -128,15 +131,7 @@ pub enum Operator {
 impl Operator {
     /// Returns the name in documents.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Unique => "UNIQUE",
-            Self::Cluster => "CLUSTER",
-            Self::GroupBy => "GROUP_BY",
-            Self::Like => "LIKE",
-            Self::Unlike => "UNLIKE",
-            Self::MaxPer => "MAX_PER",
-            Self::Is => "IS",
-        }
+        self.into()
     }
 
     /// Returns the operator with exactly this name.
@@ -317,7 +312,7 @@ impl App {
     }
 
     /// Whether a health check runs a program without a shell.
-    pub fn has_check_without_shell(&self) -> bool {
+    pub(crate) fn has_check_without_shell(&self) -> bool {
         self.health_checks.iter().filter_map(|check| check.command.as_ref()).any(|it| !it.argv.is_empty())
     }
 

@@ -195,7 +195,7 @@ impl Pod {
     }
 
     /// Returns the same containers, each with its path in the document of a pod, or in `run` of a job.
-    pub fn containers_with_paths(&self) -> impl Iterator<Item = (String, &PodContainer)> {
+    pub(crate) fn containers_with_paths(&self) -> impl Iterator<Item = (String, &PodContainer)> {
         let others = if self.main.is_some() { "sidecars" } else { "containers" };
         [("initContainers", &self.init_containers), (others, &self.containers), ("sidecars", &self.sidecars)]
             .into_iter()

@@ -42,12 +42,7 @@ pub struct RouteDefinition {
     pub rules: RouteRules,
 }
 
-impl RouteDefinition {
-    /// Whether it sets a field that masters of 0.4 would lose.
-    pub fn has_fields_after_0_4(&self) -> bool {
-        !is_default(&self.proxy_protocol) || !is_default(&self.rules)
-    }
-}
+impl RouteDefinition {}
 
 /// The addresses on which every agent listens for a forwarded port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,9 +15,6 @@ pub const VOLUME_GRACE_MILLIS: u64 = 30_000;
 const LEASE_MARGIN_MILLIS: u64 = 4_000;
 /// The clocks of an agent and a leader may differ by one part in this many.
 const CLOCK_RATE_DIVISOR: u64 = 100;
-/// The whole margin for agents of 0.3. They also count messages of the leader that were long on their way, and their standby
-/// process may begin to count some seconds late.
-const STOP_MARGIN_MILLIS: u64 = 30_000;
 
 impl App {
     /// Whether a task can write to a volume of any kind that the definition names.
@@ -71,11 +68,6 @@ impl App {
     pub fn lease_over_millis(&self) -> Option<u64> {
         let lease = self.stop_after_millis()?;
         Some(lease + lease / CLOCK_RATE_DIVISOR + self.lease_grace_millis() + LEASE_MARGIN_MILLIS)
-    }
-
-    /// Returns the time without a session after which an agent of 0.3, which renews no leases, has surely ended such a task.
-    pub fn surely_stopped_after_millis(&self) -> Option<u64> {
-        Some(self.stop_after_millis()? + self.lease_grace_millis() + STOP_MARGIN_MILLIS)
     }
 }
 

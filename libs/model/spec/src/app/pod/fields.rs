@@ -16,7 +16,11 @@ const FIELDS: &[Field] = &[
     Field("containers[].image", Object, "The image; without it the command is a process of the machine."),
     Field("containers[].image.kind", Choice(&["DOCKER"]), "Required. The kind of image."),
     Field("containers[].image.id", Text, "Required. The name of the image."),
-    Field("containers[].image.forcePull", Flag, "Asks the registry for a newer image at each start."),
+    Field(
+        "containers[].image.forcePull",
+        Flag,
+        "Asks the registry for a newer image for each new version, even if the machine has one.",
+    ),
     Field("containers[].image.labels.*", Text, "Stored, without an effect."),
     Field("containers[].user", Text, "The user as whom the command runs."),
     Field("containers[].resources", Object, "Required. What is reserved for the container."),

@@ -1,10 +1,10 @@
-//! Parses `autoscale`, `restart`, `schedule`, `mirror` and `failover`.
+//! Parses `autoscale`, `restart`, `hooks`, `schedule`, `mirror` and `failover`.
 
-use super::grammar::count;
+use super::grammar::{count, texts};
 use super::json::JsonNode;
 use crate::app::model::{
-    AppRestart, AppSchedule, Autoscale, DependencyCondition, FailoverPolicy, MirrorPolicy, RestartPolicy,
-    UnreachableStrategy,
+    AppRestart, AppSchedule, Autoscale, DependencyCondition, FailoverPolicy, Hook, Hooks, MirrorPolicy,
+    RestartPolicy, UnreachableStrategy,
 };
 use crate::limits::{MIRROR_PAUSE_MILLIS_MAX, MIRROR_SECONDS_MAX, STOP_AFTER_SECONDS_MAX};
 use crate::primitives::cron::{Cron, time_zone};
@@ -60,6 +60,24 @@ pub(in crate::app) fn schedule(node: JsonNode<'_>) -> Option<Box<AppSchedule>> {
         time_zone(&zone).map(|_| zone).or_else(|| node.error("must be a time zone, such as Europe/Berlin"))
     });
     Some(Box::new(AppSchedule { cron: cron?, timezone: timezone.unwrap_or_else(|| "UTC".to_owned()) }))
+}
+
+pub(in crate::app) fn hooks(node: JsonNode<'_>) -> Option<Box<Hooks>> {
+    let object = node.object()?;
+    let [post_start, pre_stop] = ["postStart", "preStop"]
+        .map(|name| object.optional(name, |node| node.list(hook)).unwrap_or_default());
+    Some(Box::new(Hooks { post_start, pre_stop }))
+}
+
+fn hook(node: JsonNode<'_>) -> Option<Hook> {
+    let object = node.object()?;
+    let args = object.required("args", |node| {
+        let args = texts(node.clone())?;
+        if args.is_empty() { node.error("must name a program") } else { Some(args) }
+    });
+    let [user, working_dir] = ["user", "workingDir"].map(|name| object.optional(name, JsonNode::text));
+    let env = object.optional("env", |node| node.map(JsonNode::text)).unwrap_or_default();
+    Some(Hook { args: args?, user, working_dir, env })
 }
 
 pub(in crate::app) fn condition(node: JsonNode<'_>) -> Option<DependencyCondition> {

@@ -219,6 +219,16 @@ impl RouteDefinition {
     }
 }
 
+impl AppRoute {
+    /// Whether it asks for a password, which must not travel in the clear, whoever has certified its host.
+    pub fn needs_https(&self) -> bool {
+        let rules = self.options.rules.as_deref();
+        let has_login = rules.is_some_and(|rules| rules.basic_auth.is_some() || rules.forward_auth.is_some());
+        let leaves_machine = |host: &str| host != "localhost" && !host.ends_with(".localhost");
+        has_login && !self.options.http_only && self.address.host().is_some_and(leaves_machine)
+    }
+}
+
 impl RouteAddress {
     /// Returns the address of the requests for a host whose paths begin with `path`.
     pub fn of_host(host: &str, path: &str) -> Self {

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use base::cold::ColdCollect;
-
 use super::labels::{LabelReader, RESTRICTS_ACCESS, RoutingLabel, TRAEFIK};
 use super::middlewares::{MIDDLEWARES, Middlewares, RouterEffects};
 use super::{AppRoute, RouteAddress, RouteOrigin, exposure, is_host, is_path};
@@ -123,14 +121,13 @@ fn routes<'a>(app: &'a App, reader: &mut LabelReader<'a>) -> Option<Vec<AppRoute
     }
     let routers: Vec<&str> = keys.iter().filter_map(|key| name_in(key, ROUTERS, ".rule")).collect();
     let services = keys.iter().filter(|_| !routers.is_empty());
-    let services: BTreeMap<&str, RoutingLabel<'a>> = services
-        .filter_map(|key| Some((name_in(key, SERVICES, SERVICE_PORT)?, reader.take(key)?)))
-        .cold_collect();
+    let services: BTreeMap<&str, RoutingLabel<'a>> =
+        services.filter_map(|key| Some((name_in(key, SERVICES, SERVICE_PORT)?, reader.take(key)?))).collect();
     let has_rules = reader.has_rules;
     let schemes = keys.iter().filter(|_| has_rules && !routers.is_empty());
     let schemes: BTreeMap<&str, RoutingLabel<'a>> = schemes
         .filter_map(|key| Some((name_in(key, SERVICES, SERVICE_SCHEME)?, reader.take(key)?)))
-        .cold_collect();
+        .collect();
     let mut middlewares = Middlewares::default();
     let mut restriction = None;
     let mut is_complete = true;

@@ -5,7 +5,7 @@
 //! Old data must stay readable: a tag keeps its meaning, [`USUAL`] its values and the enums of the model
 //! their order forever. A new field gets a new tag, and has its default where it is absent; rare or deeply
 //! nested values are JSON within their field, and can get new fields there. A new tag also needs a higher
-//! feature level of the masters, because an older master would lose the field: see [`App::has_fields_after_0_3`].
+//! feature level of the masters, because an older master would lose the field.
 
 pub(super) mod values;
 
@@ -148,27 +148,12 @@ fn write(app: &App, out: &mut Vec<u8>) -> Result<(), Error> {
 }
 
 impl App {
-    /// Whether a field is set that masters of 0.3.0 cannot store.
-    pub fn has_fields_after_0_3(&self) -> bool {
-        self.set_tags_after(LAST_TAG_OF_0_3) != 0 || self.has_check_without_shell()
-    }
-
-    /// Whether it sets a field that 0.4 does not know.
-    pub fn has_fields_after_0_4(&self) -> bool {
-        const LAST_TAG_OF_0_4: u8 = 55;
-        self.set_tags_after(LAST_TAG_OF_0_4) != 0
+    /// Whether it sets a field with a higher tag than `last`, or has pod sidecars or a volume for each agent or instance.
+    pub(crate) fn has_fields_after(&self, last: u8) -> bool {
+        self.set_tags_after(last) != 0
             || self.has_pod_sidecars()
             || self.per_agent && self.has_persistent_volumes()
             || self.shared_volumes.iter().any(|mount| mount.per_instance)
-    }
-
-    /// Whether it sets a field that masters of 0.5 would lose.
-    pub fn has_fields_after_0_5(&self) -> bool {
-        self.schedule.is_some()
-            || self.shares_machine
-            || self.keep_exited
-            || self.files_owner.is_some()
-            || self.template().is_replicated()
     }
 
     /// Returns the size of the fields with higher tags than `last` in the binary form.

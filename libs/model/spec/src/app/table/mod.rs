@@ -114,6 +114,7 @@ app_fields! {
     8 gpus "gpus": always u32 = 0, read count, stored plain, shown One(Integer), after "disk";
     14 health_checks "healthChecks": omitted Vec<HealthCheck>, read |node| node.set(checks::health_check),
         stored json;
+    93 hooks "hooks": optional Box<Hooks>, read lifecycle::hooks, stored json, extension Run;
     /// Numbers the instances from 0, and no two tasks have the same number.
     41 indexed "indexed": omitted bool, read JsonNode::flag, stored plain, shown One(Flag), after "devices.*",
         extension Run;
@@ -221,6 +222,9 @@ app_fields! {
         after "restart.attempts", extension Run;
     // Our field of `unreachableStrategy`, which is `None` if it contains only this. 0 is the same as none.
     also stop_after_seconds: Option<u32> = stop_after;
+    /// Longest wait for the open connections of a task that the load balancer has taken out; 30 without it.
+    94 task_drain_seconds "taskDrainSeconds": optional u32, read count, stored plain, shown One(Integer),
+        after "taskKillDelaySeconds", extension Rollout;
     /// Time from leaving DNS to SIGTERM; without it, a second more than clients may have cached the task.
     39 task_kill_delay_seconds "taskKillDelaySeconds": optional u32, read count, stored plain,
         shown One(Integer), after "taskKillGracePeriodSeconds", extension Rollout;

@@ -19,6 +19,8 @@ pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     let can_stay = has_image && app.restart_together != Some(true) && app.start_on_attach != Some(true);
     let message = "needs an image, and cannot be combined with restartTogether or startOnAttach";
     found.require(app.restart_in_place != Some(true) || can_stay, "/restartInPlace", message);
+    let message = "needs an image, and cannot be combined with startOnAttach";
+    found.require(app.hooks.is_none() || has_image && app.start_on_attach != Some(true), "/hooks", message);
     let has_host_path = app.container.iter().flat_map(|container| &container.volumes).any(
         |volume| matches!(volume, Volume::Host { host_path, mode: VolumeMode::Rw, .. } if host_path.starts_with('/')),
     );

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use base::cold::ColdCollect;
-
 use super::{Findings, ValidationInput};
 use crate::app::model::*;
 use crate::limits::PORTS_MAX;
@@ -58,7 +56,7 @@ pub(super) fn mapping_networks(
     let networks = subject.app.networks();
     let containers = networks.iter().filter(|network| network.mode == NetworkMode::Container);
     let several = containers.count() > 1;
-    let names: BTreeSet<&str> = networks.iter().filter_map(|network| network.name.as_deref()).cold_collect();
+    let names: BTreeSet<&str> = networks.iter().filter_map(|network| network.name.as_deref()).collect();
     let listed: Vec<&str> = networks.iter().filter_map(|network| network.name.as_deref()).collect();
     let unknown = format!("is not one of ({})", listed[..listed.len().min(LISTED_MAX)].join(","));
     for (n, mapping) in mappings.iter().enumerate() {

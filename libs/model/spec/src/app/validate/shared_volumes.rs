@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
-use base::cold::ColdCollect;
 use base::ids::GroupId;
 
 use super::{Findings, ValidationInput};
@@ -27,7 +26,7 @@ pub(super) fn shared_volumes(subject: ValidationInput<'_>, found: &mut Findings)
     found.require(!app.has_persistent_volumes(), AT, "cannot be combined with persistent volumes");
     let mounted = container.into_iter().flat_map(|it| &it.volumes).map(Volume::container_path);
     let files = app.files.iter().flatten().map(|files| files.target.as_str());
-    let mut targets: BTreeSet<&Path> = mounted.chain(files).map(Path::new).cold_collect();
+    let mut targets: BTreeSet<&Path> = mounted.chain(files).map(Path::new).collect();
     for (n, SharedVolume { name, target, sub_path, .. }) in volumes.iter().enumerate() {
         let at = |field| format!("{AT}({n})/{field}");
         let message = format!(
