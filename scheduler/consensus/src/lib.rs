@@ -23,8 +23,8 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use driver::bootstrap::{BEFORE_RECOVER, RecoveredLog, bootstrap_from_snapshot, recover};
 pub use driver::bootstrap::{OpenError, RaftOptions, RaftStart, initial_snapshot, open, open_with};
+pub use driver::bootstrap::{RecoveredLog, bootstrap_from_snapshot, recover};
 pub use driver::handle::{RaftHandle, RaftStopped, SnapshotReceiver};
 pub use node::conf_change::{MemberChange, MemberProgress, RaftMembers};
 pub use node::requests::{Proposal, RaftAnswer};
@@ -40,7 +40,7 @@ pub use store::{CommitLatency, CommitStats};
 pub const MAX_ENTRY_BYTES: usize = crate::limits::ENTRY_BYTES_MAX;
 
 /// Maximum size of a batch of entries that are proposed at once, in bytes.
-pub const MAX_BATCH_BYTES: usize = 8 << 20;
+pub(crate) const MAX_BATCH_BYTES: usize = 8 << 20;
 
 /// The state machine that the log replicates. Its methods are called from the driver's thread only.
 pub trait RaftStateMachine: Send + 'static {
@@ -59,6 +59,11 @@ pub trait RaftStateMachine: Send + 'static {
 
     /// Called after several calls of `apply`, so that changes can be published together.
     fn after_apply(&mut self);
+
+    /// Returns whether an entry since the last call is a reason for a snapshot, however short the log is.
+    fn take_snapshot_request(&mut self) -> bool {
+        false
+    }
 
     /// Returns a frozen copy of the state at little cost, so that it can be written out while `apply` goes
     /// on.

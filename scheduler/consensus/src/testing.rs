@@ -4,9 +4,10 @@
 #![allow(missing_docs)]
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use raft::eraftpb::{Entry, SnapshotMetadata};
 use uuid::Uuid;
 
@@ -40,7 +41,7 @@ impl<M: RaftStateMachine> Default for TestNetwork<M> {
 
 impl<M: RaftStateMachine> TestNetwork<M> {
     fn all(&self) -> MutexGuard<'_, BTreeMap<u64, RaftHandle<M>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn to(&self, id: u64) -> Option<RaftHandle<M>> {
@@ -62,7 +63,7 @@ impl<M: RaftStateMachine> TestNetwork<M> {
 }
 
 /// The transport of one member: its id, and the network.
-pub struct NetworkTransport<M: RaftStateMachine>(pub u64, pub TestNetwork<M>);
+pub(crate) struct NetworkTransport<M: RaftStateMachine>(pub u64, pub TestNetwork<M>);
 
 impl<M: RaftStateMachine> Transport for NetworkTransport<M> {
     fn send(&self, to: u64, message: Message) {
@@ -112,15 +113,16 @@ impl DiskGate {
 
     fn change(&self, change: impl FnOnce(&mut GateState)) {
         let (state, changed) = &*self.0;
-        change(&mut state.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut state.lock());
         changed.notify_all();
     }
 
     fn pass(&self) {
         let (state, changed) = &*self.0;
-        let state = state.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = changed.wait_while(state, |state| state.hangs);
-        let takes = open.unwrap_or_else(PoisonError::into_inner).takes;
+        let mut state = state.lock();
+        changed.wait_while(&mut state, |state| state.hangs);
+        let takes = state.takes;
+        drop(state);
         std::thread::sleep(takes);
     }
 }

@@ -5,10 +5,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
+use parking_lot::Mutex;
 use raft::eraftpb::{ConfChangeType, ConfState, Entry, EntryType, SnapshotMetadata};
 use system::files::LOST_AND_FOUND;
 use tokio::sync::watch;
@@ -198,7 +199,7 @@ pub fn initial_snapshot<M: RaftStateMachine>(machine: &M, voters: &[u64]) -> Ini
 
 /// Subdirectory of the data directory in which `recover` keeps the old log, in case the other masters are
 /// found after all. Only a later `recover` removes it.
-pub const BEFORE_RECOVER: &str = "before-recover";
+pub(crate) const BEFORE_RECOVER: &str = "before-recover";
 /// Maximum number of bytes of entries in memory at once.
 const READ_BYTES_MAX: u64 = 8 << 20;
 
@@ -264,7 +265,7 @@ pub struct RecoveredLog {
 /// Makes the master whose log is in `dir` the only voter of a new group. All entries of its log are applied,
 /// also those that it did not know to be committed, because they may have been acknowledged. Entries that only other masters held
 /// are lost. `first_term` receives the log's last term and returns the first one of the new group. No process may be using the
-/// directory. The old log stays in [`BEFORE_RECOVER`].
+/// directory. The old log stays in `BEFORE_RECOVER`.
 pub fn recover<M: RaftStateMachine>(
     dir: &Path,
     name: &str,

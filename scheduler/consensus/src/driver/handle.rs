@@ -2,11 +2,12 @@
 //! status, passes on messages of peers and stops the log. All work is done by the driver, which receives it
 //! as [`DriverInput`].
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
 use raft::eraftpb::Message;
 use tokio::sync::{oneshot, watch};
 
@@ -97,7 +98,7 @@ pub struct RaftHandle<M: crate::RaftStateMachine> {
     shared: Arc<HandleInner<M::Output>>,
 }
 
-pub struct HandleInner<O> {
+pub(crate) struct HandleInner<O> {
     pub(crate) inputs: SyncSender<DriverInput<O>>,
     pub(crate) queued_bytes: Arc<AtomicUsize>,
     pub(crate) status: watch::Receiver<RaftStatus>,
@@ -129,7 +130,7 @@ impl<M: crate::RaftStateMachine> RaftHandle<M> {
     }
 
     /// Appends entries in order, with no others between them.
-    pub async fn propose_many(&self, entries: Vec<Vec<u8>>) -> Result<Vec<M::Output>, ProposeError> {
+    pub(crate) async fn propose_many(&self, entries: Vec<Vec<u8>>) -> Result<Vec<M::Output>, ProposeError> {
         if entries.is_empty() {
             return Ok(Vec::new());
         }
@@ -226,7 +227,7 @@ impl<M: crate::RaftStateMachine> RaftHandle<M> {
     pub async fn wait_stopped(&self) -> Result<(), RaftStopped> {
         let mut ended = self.shared.ended.clone();
         while ended.changed().await.is_ok() {}
-        let thread = self.shared.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.shared.thread.lock().take();
         if let Some(thread) = thread {
             // The driver has dropped its channels, so the thread is about to end.
             let _ = thread.join();

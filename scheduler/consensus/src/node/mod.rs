@@ -275,7 +275,7 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
     }
 
     /// Holds an election at once if this node is the only voter, instead of waiting for a timeout.
-    pub fn campaign_if_alone(&mut self) -> Result<(), RaftNodeError> {
+    pub(crate) fn campaign_if_alone(&mut self) -> Result<(), RaftNodeError> {
         if self.membership.is_only_voter(self.id) && self.raw.raft.state == StateRole::Follower {
             self.raw.campaign()?;
             self.election_timeout.update(&mut self.raw.raft);
@@ -541,6 +541,9 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
         }
         if some {
             self.machine.after_apply();
+            if self.machine.take_snapshot_request() {
+                self.snapshots.request();
+            }
         }
         Ok(())
     }
@@ -580,7 +583,7 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
 
     /// Whether this node leads and the other members do not know the latest commit index. The next proposal
     /// or tick sends it, or [`Self::announce_commit`] before that.
-    pub fn has_unannounced_commit(&self) -> bool {
+    pub(crate) fn has_unannounced_commit(&self) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Leader
             && raft.raft_log.committed > self.announced_commit
@@ -588,7 +591,7 @@ impl<M: RaftStateMachine, S: LogStore> RaftNode<M, S> {
     }
 
     /// Sends the commit index to the other members if they do not know it.
-    pub fn announce_commit(&mut self) {
+    pub(crate) fn announce_commit(&mut self) {
         if self.has_unannounced_commit() {
             self.mark_commit_announced();
             self.raw.raft.bcast_append();

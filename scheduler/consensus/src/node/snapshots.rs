@@ -50,6 +50,8 @@ pub(crate) struct SnapshotSchedule {
     entries: u64,
     bytes: u64,
     writing: bool,
+    /// Whether the state machine has asked for a snapshot since the last one began.
+    is_requested: bool,
     /// Index of the last snapshot that was begun.
     begun_index: u64,
     /// If there was no room for the last snapshot, the tick at which the next one is due.
@@ -65,6 +67,7 @@ impl SnapshotSchedule {
             entries: 0,
             bytes: 0,
             writing: false,
+            is_requested: false,
             begun_index: 0,
             retry_at: None,
             current_bytes: 0,
@@ -76,6 +79,10 @@ impl SnapshotSchedule {
         self.bytes += bytes as u64;
     }
 
+    pub(crate) fn request(&mut self) {
+        self.is_requested = true;
+    }
+
     /// Whether a snapshot should begin now; `wanted` says that another member waits for one.
     pub(crate) fn due(&self, wanted: bool, ticks: u64) -> bool {
         let SnapshotPolicy { entries, bytes, growth_max, .. } = self.policy;
@@ -84,7 +91,8 @@ impl SnapshotSchedule {
             u64::try_from(larger).unwrap_or(u64::MAX).clamp(least, least.saturating_mul(growth_max.max(1)))
         };
         let grown = || self.entries >= scaled(entries) || self.bytes >= scaled(bytes);
-        !self.writing && self.retry_at.map_or_else(|| wanted || grown(), |at| ticks >= at)
+        !self.writing
+            && self.retry_at.map_or_else(|| wanted || self.is_requested || grown(), |at| ticks >= at)
     }
 
     /// Sets the size of the current snapshot.
@@ -94,6 +102,7 @@ impl SnapshotSchedule {
 
     pub(crate) fn begun(&mut self, index: u64) {
         (self.entries, self.bytes, self.writing, self.begun_index) = (0, 0, true, index);
+        self.is_requested = false;
     }
 
     /// Takes note that no snapshot is being written any more. `current_index` is the index of the current snapshot. If the disk
@@ -297,6 +306,16 @@ mod tests {
             assert_eq!((due(entries - 1, 0), due(entries, 0)), (false, true), "{size}");
             assert_eq!((due(1, bytes as usize - 1), due(1, bytes as usize)), (false, true), "{size}");
         }
+    }
+
+    #[test]
+    fn a_requested_snapshot_is_due_once_however_short_the_log_is() {
+        let mut schedule = SnapshotSchedule::new(SnapshotPolicy::default());
+        schedule.request();
+        assert!(schedule.due(false, 0));
+        schedule.begun(1);
+        schedule.ended(1, 0);
+        assert!(!schedule.due(false, 0));
     }
 
     #[test]

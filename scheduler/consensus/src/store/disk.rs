@@ -25,8 +25,7 @@ use super::snapshot_files::{SnapshotFiles, snapshot_file_number};
 use super::wal::{SegmentRange, SegmentSizes, StoreDirectory, Wal, segment_number};
 use super::{
     CompactedLog, Compaction, InitialSnapshot, InstallableSnapshot, LogStore, MemberIdentity, Promises,
-    SinkFactory, SnapshotChunks, StagedSnapshot, StoreError, WriteBatch, data_dir, old_formats,
-    unless_disk_full,
+    SinkFactory, SnapshotChunks, StagedSnapshot, StoreError, WriteBatch, data_dir, unless_disk_full,
 };
 
 /// A log on disk, locked against other processes. Its files are closed when it is dropped; snapshots that are
@@ -58,7 +57,7 @@ impl DiskStore {
 
     /// Whether a file of this name is only what is left of a log that was being created when the process
     /// died. Such a file does not prevent a new log.
-    pub fn is_leftover(name: &str) -> bool {
+    pub(crate) fn is_leftover(name: &str) -> bool {
         data_dir::is_leftover(name)
     }
 
@@ -124,15 +123,9 @@ impl DiskStore {
         sizes: SegmentSizes,
         lock: Option<File>,
     ) -> Result<Self, StoreError> {
-        let format = file.format()?;
-        if format < metadata::FORMAT {
-            old_formats::upgrade(&file, &folder, format, sizes)?;
-        }
+        file.check_format()?;
         let read = || {
-            Ok((
-                file.read_checked(|db| metadata::read_head(db, true))?,
-                file.read_checked(metadata::read_segment_range)?,
-            ))
+            Ok((file.read_checked(metadata::read_head)?, file.read_checked(metadata::read_segment_range)?))
         };
         let found = read()?;
         file.check_pages(&found, read)?;

@@ -56,7 +56,7 @@ impl LogState {
     }
 
     /// Index of the first entry, whether or not it exists.
-    pub fn first_index(&self) -> u64 {
+    pub(crate) fn first_index(&self) -> u64 {
         self.base.index + 1
     }
 
@@ -80,7 +80,7 @@ impl LogState {
     }
 
     /// Term, vote and commit index.
-    pub fn hard_state(&self) -> &HardState {
+    pub(crate) fn hard_state(&self) -> &HardState {
         &self.hard_state
     }
 
@@ -90,12 +90,12 @@ impl LogState {
     }
 
     /// Number of the current snapshot's file, and how many chunks it has.
-    pub fn snapshot_file(&self) -> (u64, u32) {
+    pub(crate) fn snapshot_file(&self) -> (u64, u32) {
         (self.snapshot_file, self.snapshot_chunks)
     }
 
     /// Returns the index to compact to, so that at most `entries` and `bytes` remain before `upto`.
-    pub fn compaction_index(&self, upto: u64, entries: u64, bytes: u64) -> u64 {
+    pub(crate) fn compaction_index(&self, upto: u64, entries: u64, bytes: u64) -> u64 {
         let mut kept = 0;
         let mut index = upto.min(self.last_index());
         while index > self.base.index && upto - index < entries {
@@ -134,7 +134,7 @@ impl LogState {
 
     /// Checks a snapshot of this member's own state at `meta`, with which the log is to begin after
     /// `compact`.
-    pub fn check_compaction(&self, meta: &SnapshotMetadata, compact: u64) -> Result<(), String> {
+    pub(crate) fn check_compaction(&self, meta: &SnapshotMetadata, compact: u64) -> Result<(), String> {
         let commit = self.hard_state.commit;
         if meta.index > commit.min(self.last_index()) || meta.index <= self.snapshot.index {
             return Err(format!(
@@ -157,7 +157,7 @@ impl LogState {
     }
 
     /// Returns the base of the log once it is compacted to this index.
-    pub fn base_after(&self, compact: u64) -> EntryId {
+    pub(crate) fn base_after(&self, compact: u64) -> EntryId {
         match self.term(compact) {
             Some(term) if compact > self.base.index => EntryId { index: compact, term },
             _ => self.base,
@@ -188,7 +188,7 @@ impl LogState {
 
     /// Applies a compaction: the member's own snapshot is the current one, and entries before the new base
     /// are dropped.
-    pub fn apply_compaction(&mut self, compacted: &CompactedLog) {
+    pub(crate) fn apply_compaction(&mut self, compacted: &CompactedLog) {
         self.snapshot = compacted.meta.clone();
         (self.snapshot_file, self.snapshot_chunks) = (compacted.file_number, compacted.chunk_count);
         self.compact(compacted.base.index);

@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState, SnapshotMetadata};
 
@@ -125,7 +126,8 @@ impl MemoryDisk {
 
     /// Removes the chunks of the current snapshot from this one on, so that reading it fails. Without the first one, its file is
     /// missing.
-    pub fn damage_snapshot(&self, from_chunk: u32) {
+    #[cfg(test)]
+    pub(crate) fn damage_snapshot(&self, from_chunk: u32) {
         let mut disk = self.lock();
         let (current, _) = disk.now.log_state.snapshot_file();
         disk.now.chunks.retain(|(file_number, chunk), _| *file_number != current || *chunk < from_chunk);
@@ -170,7 +172,7 @@ impl MemoryDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, MemoryDiskState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

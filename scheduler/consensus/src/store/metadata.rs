@@ -7,9 +7,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock};
 use std::{fs, io};
 
+use parking_lot::RwLock;
 use protobuf::Message as _;
 use raft::eraftpb::{HardState, SnapshotMetadata};
 use redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
@@ -21,7 +21,7 @@ use super::wal::SegmentRange;
 use super::{CompactedLog, InstallableSnapshot, MemberIdentity, StoreError};
 use crate::TERM_OR_INDEX_MAX;
 
-/// The file holds a few small records; only one of an old format holds more.
+/// The file holds only a few small records.
 const PAGE_CACHE_BYTES: usize = 1 << 20;
 
 /// The open file, which the driver shares with the threads that write snapshots.
@@ -48,7 +48,7 @@ impl MetadataDb {
     }
 
     fn with_db<T>(&self, work: impl FnOnce(&Database) -> Result<T, DbError>) -> Result<T, DbError> {
-        let db = self.db.read().unwrap_or_else(PoisonError::into_inner);
+        let db = self.db.read();
         work(db.as_ref().ok_or(redb::Error::DatabaseClosed)?)
     }
 
@@ -68,12 +68,12 @@ impl MetadataDb {
         self.guarded("read", work)?.map_err(|what| corrupt(&self.path, what))
     }
 
-    /// Returns the format of the file, or an error if this program cannot read it.
-    pub(super) fn format(&self) -> Result<u32, StoreError> {
+    /// Fails if this program cannot read the format of the file.
+    pub(super) fn check_format(&self) -> Result<(), StoreError> {
         let found = self.guarded("read", read_format)?;
         let found = found.ok_or_else(|| corrupt(&self.path, "the format version is damaged"))?;
-        if (FORMAT_OLDEST..=FORMAT).contains(&found) {
-            return Ok(found);
+        if found == FORMAT {
+            return Ok(());
         }
         Err(StoreError::Format { path: self.path.clone(), found, known: FORMAT })
     }
@@ -86,7 +86,7 @@ impl MetadataDb {
         before: &T,
         read: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<(), StoreError> {
-        let check = || match self.db.write().unwrap_or_else(PoisonError::into_inner).as_mut() {
+        let check = || match self.db.write().as_mut() {
             Some(db) => Ok(db.check_integrity()?),
             None => Ok(true),
         };
@@ -103,7 +103,7 @@ impl MetadataDb {
     }
 
     pub(super) fn close(&self) {
-        let db = self.db.write().unwrap_or_else(PoisonError::into_inner).take();
+        let db = self.db.write().take();
         // redb may panic when it closes a file with damaged pages. Everything that matters is on disk
         // already.
         if catch_unwind(AssertUnwindSafe(move || drop(db))).is_err() {
@@ -142,10 +142,8 @@ pub(super) fn corrupt(path: &Path, what: impl Into<String>) -> StoreError {
     StoreError::Corrupt { path: path.to_owned(), what: what.into() }
 }
 
-/// Version of the format. It grows whenever an older program could misread the file. Logs of older formats
-/// are converted by [`super::old_formats`].
-pub(super) const FORMAT: u32 = 4;
-pub(super) const FORMAT_OLDEST: u32 = 1;
+/// Version of the format, the same since 0.2.0. It grows whenever an older program could misread the file.
+const FORMAT: u32 = 4;
 
 pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 
@@ -169,8 +167,8 @@ pub(super) mod key {
     pub const ID: &str = "id";
     pub const GROUP: &str = "group";
     pub const BASE: &str = "base";
-    pub const SNAPSHOT: &str = "snapshot";
-    pub const SNAPSHOT_FILE: &str = "stage";
+    pub(crate) const SNAPSHOT: &str = "snapshot";
+    pub(crate) const SNAPSHOT_FILE: &str = "stage";
     pub const SEGMENTS: &str = "segments";
 }
 
@@ -183,20 +181,15 @@ pub(super) fn read_format(db: &Database) -> Result<Option<u32>, DbError> {
     Ok(bytes.as_slice().try_into().ok().map(u32::from_le_bytes))
 }
 
-/// Reads the owner of the log, and what is known of the log without its entries. `has_file_number`: the
-/// format records the number of the snapshot's file.
-pub(super) fn read_head(
-    db: &Database,
-    has_file_number: bool,
-) -> Result<Result<(MemberIdentity, LogState), DamagedRecord>, DbError> {
+/// Reads the owner of the log, and what is known of the log without its entries.
+pub(super) fn read_head(db: &Database) -> Result<Result<(MemberIdentity, LogState), DamagedRecord>, DbError> {
     let transaction = db.begin_read()?;
     let meta = |name: &'static str| {
         let found = read_meta(&transaction, name)?;
         Ok::<_, DbError>(found.ok_or_else(|| format!("record `{name}` is damaged")))
     };
     let identity = decode_identity(meta(key::NAME)?, meta(key::ID)?, meta(key::GROUP)?);
-    let file_number = if has_file_number { Some(meta(key::SNAPSHOT_FILE)?) } else { None };
-    let log_state = decode_log_state(meta(key::BASE)?, meta(key::SNAPSHOT)?, file_number);
+    let log_state = decode_log_state(meta(key::BASE)?, meta(key::SNAPSHOT)?, meta(key::SNAPSHOT_FILE)?);
     Ok(identity.and_then(|identity| Ok((identity, log_state?))))
 }
 
@@ -242,16 +235,14 @@ fn decode_identity(
 fn decode_log_state(
     base: Result<Vec<u8>, DamagedRecord>,
     snapshot: Result<Vec<u8>, DamagedRecord>,
-    file_number: Option<Result<Vec<u8>, DamagedRecord>>,
+    file_number: Result<Vec<u8>, DamagedRecord>,
 ) -> Result<LogState, DamagedRecord> {
     let base: [u8; 16] = base?.try_into().map_err(|_| "the begin of the log is damaged")?;
     let (index, term) = base.split_at(8);
     let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     let base = EntryId { index: number(index), term: number(term) };
     let (chunk_count, meta) = decode_snapshot(&snapshot?)?;
-    let file_number = file_number
-        .transpose()?
-        .map_or(Ok(meta.index), |file_number| file_number.try_into().map(u64::from_le_bytes));
+    let file_number = file_number?.try_into().map(u64::from_le_bytes);
     let file_number = file_number.map_err(|_| "the snapshot's record is damaged")?;
     Ok(LogState::new(base, HardState::default(), meta, file_number, chunk_count))
 }

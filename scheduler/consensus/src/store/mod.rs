@@ -12,7 +12,6 @@ mod disk;
 mod log_state;
 mod memory;
 mod metadata;
-mod old_formats;
 mod promises;
 mod snapshot_files;
 mod snapshot_sink;
@@ -44,7 +43,8 @@ pub use log_state::{EntryId, LogState};
 pub use memory::{DiskFault, MemoryDisk, MemoryStore};
 pub use promises::Promises;
 pub use snapshot_sink::{SinkFactory, SnapshotSink, StagedSnapshot};
-pub use timed::{CommitLatency, CommitStats, DiskOperations, TimedStore};
+pub(crate) use timed::TimedStore;
+pub use timed::{CommitLatency, CommitStats, DiskOperations};
 
 /// The chunks of a snapshot, read from the store on demand. Reading blocks: do not read on a runtime thread.
 /// The chunks stay as they are while they are read, even if a newer snapshot replaces this one meanwhile.

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use redb::StorageBackend;
 
 use super::wal::{FileHandle, FileSystem};
@@ -89,7 +90,7 @@ impl RecordingDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, RecordingState> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 
     /// Returns the file `raft.redb`: it is the first one and keeps its name.

@@ -6,9 +6,10 @@
 //! (4 bytes), and its contents.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use uuid::Uuid;
 
 use super::checksum::{CHECKSUM_BYTES, checksum};
@@ -132,11 +133,11 @@ impl SnapshotFiles {
 
     /// Waits for writes and removals in progress; later ones fail.
     pub(super) fn close(&self) {
-        *self.open.write().unwrap_or_else(PoisonError::into_inner) = false;
+        *self.open.write() = false;
     }
 
     fn while_open<T>(&self, work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.open.read();
         if *open {
             return work();
         }

@@ -1,4 +1,4 @@
-//! What every log store must do, and how the one on disk handles older formats, unusable paths and
+//! What every log store must do, and how the one on disk handles a recorded log, unusable paths and
 //! interrupted creation.
 
 use std::collections::BTreeSet;
@@ -178,7 +178,7 @@ fn an_unreadable_first_snapshot_creates_no_log() {
     drop(founded(dir.path()));
 }
 
-/// Copies a log of an older or of the current format from the fixtures into a directory.
+/// Copies a log from the fixtures into a directory.
 pub(super) fn fixture(name: &str, dir: &Path) {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures").join(name);
     for file in fs::read_dir(fixture).unwrap() {
@@ -188,58 +188,51 @@ pub(super) fn fixture(name: &str, dir: &Path) {
 }
 
 #[test]
-fn logs_of_all_formats_are_read_and_go_on() {
-    for (name, raft_group, file_number) in [
-        ("log-v1", "47a3a804-15db-4355-9396-2ae260ac4809", 21),
-        ("log-v2", "f39c78e7-7d83-4ee7-815e-b5c5e2e11681", 2),
-        ("log-v3", "28adfada-3361-44f6-a900-7c9d0e243c61", 2),
-        ("log-v4", "28adfada-3361-44f6-a900-7c9d0e243c61", 2),
-    ] {
-        let dir = tempfile::tempdir().unwrap();
-        fixture(name, dir.path());
-        // Files that an interrupted conversion, or the beginning of a segment, leaves do no harm.
-        let leftovers = ["raft-00000001.log", "raft-00000003.log", "raft-spare.log"].map(str::to_owned);
-        for leftover in leftovers
-            .into_iter()
-            .chain([snapshot_file_name(file_number), snapshot_file_name(file_number + 1)])
-        {
-            let path = dir.path().join(leftover);
-            if !path.exists() {
-                fs::write(path, "half").unwrap();
-            }
+fn a_recorded_log_is_read_and_goes_on() {
+    let (raft_group, file_number) = ("28adfada-3361-44f6-a900-7c9d0e243c61", 2);
+    let dir = tempfile::tempdir().unwrap();
+    fixture("log-v4", dir.path());
+    // Files that an interrupted snapshot, or the beginning of a segment, leaves do no harm.
+    let leftovers = ["raft-00000001.log", "raft-00000003.log", "raft-spare.log"].map(str::to_owned);
+    for leftover in
+        leftovers.into_iter().chain([snapshot_file_name(file_number), snapshot_file_name(file_number + 1)])
+    {
+        let path = dir.path().join(leftover);
+        if !path.exists() {
+            fs::write(path, "half").unwrap();
         }
-        for _ in 0..2 {
-            let disk = reopened(dir.path());
-            let log_state = disk.log_state();
-            assert_eq!(disk.identity().name, "m1");
-            assert_eq!(disk.identity().raft_group.to_string(), raft_group);
-            assert_eq!(
-                (log_state.base().index, log_state.snapshot().index, log_state.last_index()),
-                (16, 21, 32)
-            );
-            assert_eq!(log_state.snapshot().get_conf_state().voters, [1]);
-            let state = log_state.hard_state();
-            assert_eq!((state.term, state.vote, state.commit), (2, 1, 32));
-            let texts = disk.entries(17, 33, u64::MAX).unwrap().into_iter();
-            let texts: Vec<_> = texts.map(|entry| String::from_utf8(entry.data.to_vec()).unwrap()).collect();
-            assert_eq!(texts, (14..30).map(|number| format!("entry {number}")).collect::<Vec<_>>());
-            let held: Vec<(u64, Vec<u8>)> = read_chunks(&disk)
-                .iter()
-                .flat_map(|chunk| postcard::from_bytes::<Vec<_>>(chunk).unwrap())
-                .collect();
-            assert_eq!(held.last().unwrap(), &(21, b"entry 18".to_vec()));
-            assert_eq!(held.len(), 19);
-        }
-        let mut disk = reopened(dir.path());
-        assert_eq!(
-            (disk.log_state().snapshot_file().0, snapshot_file_numbers(dir.path())),
-            (file_number, [file_number].into())
-        );
-        compact_with_snapshot(&mut disk, meta(32, 2), 31, &[b"new"]);
-        assert_eq!(disk.log_state().snapshot_file().0, file_number + 1);
-        drop(disk);
-        assert_eq!(read_chunks(&reopened(dir.path())), [b"new"]);
     }
+    for _ in 0..2 {
+        let disk = reopened(dir.path());
+        let log_state = disk.log_state();
+        assert_eq!(disk.identity().name, "m1");
+        assert_eq!(disk.identity().raft_group.to_string(), raft_group);
+        assert_eq!(
+            (log_state.base().index, log_state.snapshot().index, log_state.last_index()),
+            (16, 21, 32)
+        );
+        assert_eq!(log_state.snapshot().get_conf_state().voters, [1]);
+        let state = log_state.hard_state();
+        assert_eq!((state.term, state.vote, state.commit), (2, 1, 32));
+        let texts = disk.entries(17, 33, u64::MAX).unwrap().into_iter();
+        let texts: Vec<_> = texts.map(|entry| String::from_utf8(entry.data.to_vec()).unwrap()).collect();
+        assert_eq!(texts, (14..30).map(|number| format!("entry {number}")).collect::<Vec<_>>());
+        let held: Vec<(u64, Vec<u8>)> = read_chunks(&disk)
+            .iter()
+            .flat_map(|chunk| postcard::from_bytes::<Vec<_>>(chunk).unwrap())
+            .collect();
+        assert_eq!(held.last().unwrap(), &(21, b"entry 18".to_vec()));
+        assert_eq!(held.len(), 19);
+    }
+    let mut disk = reopened(dir.path());
+    assert_eq!(
+        (disk.log_state().snapshot_file().0, snapshot_file_numbers(dir.path())),
+        (file_number, [file_number].into())
+    );
+    compact_with_snapshot(&mut disk, meta(32, 2), 31, &[b"new"]);
+    assert_eq!(disk.log_state().snapshot_file().0, file_number + 1);
+    drop(disk);
+    assert_eq!(read_chunks(&reopened(dir.path())), [b"new"]);
 }
 
 #[test]

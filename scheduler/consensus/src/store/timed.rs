@@ -84,7 +84,7 @@ impl DiskOperations {
 
 /// A store with the statistics of its commits.
 #[derive(Debug)]
-pub struct TimedStore<S> {
+pub(crate) struct TimedStore<S> {
     store: S,
     operations: DiskOperations,
     opened: Instant,

@@ -2,8 +2,9 @@
 //! choose which messages are delivered, lost or reordered, and which nodes crash.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raft::eraftpb::MessageType;
 
 use super::RecordingMachine;
@@ -24,12 +25,12 @@ pub(super) struct MessageQueue(pub(super) Arc<Mutex<Vec<Envelope>>>);
 
 impl MessageQueue {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.lock().unwrap().is_empty()
+        self.0.lock().is_empty()
     }
 
     /// Drops all snapshots in the queue. Returns whether there were any.
     pub(super) fn lose_snapshots(&self) -> bool {
-        let mut queue = self.0.lock().unwrap();
+        let mut queue = self.0.lock();
         let before = queue.len();
         queue.retain(|envelope| envelope.0.get_msg_type() != MessageType::MsgSnapshot);
         queue.len() < before
@@ -39,7 +40,7 @@ impl MessageQueue {
 impl Transport for MessageQueue {
     fn send(&self, to: u64, message: Message) {
         assert_eq!(to, message.to);
-        self.0.lock().unwrap().push(Envelope(message, Vec::new()));
+        self.0.lock().push(Envelope(message, Vec::new()));
     }
 
     fn send_snapshot(&self, to: u64, message: Message, chunks: SnapshotChunks) {
@@ -47,7 +48,7 @@ impl Transport for MessageQueue {
         assert!(message.get_snapshot().data.is_empty(), "the contents are streamed");
         // One that cannot be read is not sent. The test reports that.
         if let Ok(chunks) = chunks.collect::<Result<_, _>>() {
-            self.0.lock().unwrap().push(Envelope(message, chunks));
+            self.0.lock().push(Envelope(message, chunks));
         }
     }
 }
@@ -176,7 +177,7 @@ impl TestGroup {
     }
 
     pub(super) fn deliver(&mut self, at: usize) {
-        let Envelope(message, chunks) = self.messages.0.lock().unwrap().remove(at);
+        let Envelope(message, chunks) = self.messages.0.lock().remove(at);
         let (from, to) = (message.from, message.to);
         let snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         self.trace.update(&protobuf::Message::write_to_bytes(&message).unwrap());

@@ -74,13 +74,13 @@ fn mutated_messages_cause_no_panic() {
         let mut source = fastrand::Rng::with_seed(seed);
         let mut group = TestGroup::new(3, seed);
         for step in 0..1500 {
-            let waiting = group.messages.0.lock().unwrap().len();
+            let waiting = group.messages.0.lock().len();
             let id = source.u64(1..=3);
             match source.u8(..100) {
                 0..55 if waiting > 0 => group.deliver(source.usize(..waiting)),
                 55..70 if waiting > 0 => {
                     let at = source.usize(..waiting);
-                    mutate(&mut group.messages.0.lock().unwrap()[at], &mut source);
+                    mutate(&mut group.messages.0.lock()[at], &mut source);
                     mutated += 1;
                 }
                 70..80 => drop(group.propose(group.leader().unwrap_or(id), &[&step.to_string()])),

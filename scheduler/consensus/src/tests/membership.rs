@@ -38,7 +38,7 @@ fn a_read_whose_messages_are_lost_is_confirmed_by_a_later_heartbeat() {
     let (mut group, leader) = TestGroup::with_leader(3, 22);
     group.run(2);
     let read = group.ask(leader, RaftNode::read_index);
-    group.messages.0.lock().unwrap().clear();
+    group.messages.0.lock().clear();
     group.run(3);
     assert_eq!(group.answers[&read], Ok(vec![]));
 }
@@ -128,10 +128,10 @@ fn a_leader_that_removes_itself_hands_over_though_messages_are_lost() {
         let removed = group.change(leader, MemberChange::Remove(leader));
         for _ in 0..lost {
             // The message with the new commit index is among those that are lost.
-            let waiting = group.messages.0.lock().unwrap().len();
+            let waiting = group.messages.0.lock().len();
             (0..waiting).for_each(|_| group.deliver(0));
             if group.answers.contains_key(&removed) {
-                group.messages.0.lock().unwrap().clear();
+                group.messages.0.lock().clear();
             }
         }
         group.run(60);

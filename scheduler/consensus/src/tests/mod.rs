@@ -10,7 +10,9 @@ mod recovery;
 mod replication;
 mod single_voter;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{ChunkReader, RaftLeadership, RaftStateMachine, SnapshotSource};
 
@@ -29,7 +31,7 @@ pub(crate) struct RecordingMachine(Arc<Mutex<MachineCalls>>);
 
 impl RecordingMachine {
     pub(crate) fn calls(&self) -> MutexGuard<'_, MachineCalls> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 
     pub(crate) fn texts(&self) -> Vec<String> {

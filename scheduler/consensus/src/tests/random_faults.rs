@@ -46,7 +46,7 @@ fn run_seed(voters: u64, seed: u64, steps: usize, changing: bool) -> FaultsOutco
 impl RandomFaults {
     fn step(&mut self, step: usize) {
         let Self { group, source, .. } = self;
-        let waiting = group.messages.0.lock().unwrap().len();
+        let waiting = group.messages.0.lock().len();
         let ids: Vec<u64> = group.members.keys().copied().collect();
         let id = *source.choice(&ids).unwrap();
         let leader = group.leader().unwrap_or(id);
@@ -54,8 +54,8 @@ impl RandomFaults {
             0..700 if waiting > 0 => group.deliver(source.usize(..waiting)),
             700..715 if waiting > 0 => self.lose(waiting),
             715..725 if waiting > 0 => {
-                let copy = group.messages.0.lock().unwrap()[source.usize(..waiting)].clone();
-                group.messages.0.lock().unwrap().push(copy);
+                let copy = group.messages.0.lock()[source.usize(..waiting)].clone();
+                group.messages.0.lock().push(copy);
             }
             725..790 => {
                 let text = format!("{step}");
@@ -80,7 +80,7 @@ impl RandomFaults {
 
     /// Loses a message. If it is a snapshot, the transport mostly reports that.
     fn lose(&mut self, waiting: usize) {
-        let envelope = self.group.messages.0.lock().unwrap().remove(self.source.usize(..waiting));
+        let envelope = self.group.messages.0.lock().remove(self.source.usize(..waiting));
         if envelope.0.has_snapshot() && self.source.u8(..4) > 0 {
             self.group.report(envelope.0.from, envelope.0.to, DeliveryReport::SnapshotLost);
         }

@@ -8,10 +8,11 @@ use raft::eraftpb::{
 };
 
 use super::{RecordingMachine, single_voter};
+use crate::driver::bootstrap::BEFORE_RECOVER;
 use crate::store::{DiskStore, InitialSnapshot, LogStore, MemberIdentity, StoreError, WriteBatch};
 use crate::{
-    BEFORE_RECOVER, OpenError, RaftOptions, RaftStart, RaftStateMachine, SnapshotPolicy, SnapshotSource,
-    bootstrap_from_snapshot, open, recover,
+    OpenError, RaftOptions, RaftStart, RaftStateMachine, SnapshotSource, bootstrap_from_snapshot, open,
+    recover,
 };
 
 fn options(dir: &Path) -> RaftOptions {
@@ -138,27 +139,4 @@ async fn a_log_that_cannot_be_recovered_is_left_unchanged() {
     drop(DiskStore::create(joined.path(), &identity, InitialSnapshot::empty()).unwrap());
     let refused = recover(joined.path(), "m1", |term| term, RecordingMachine::default()).unwrap_err();
     assert!(matches!(refused, OpenError::NoState(_)), "{refused}");
-}
-
-#[tokio::test]
-async fn logs_of_earlier_versions_are_read_and_continued() {
-    for version in ["log-v1", "log-v2"] {
-        let dir = tempfile::tempdir().unwrap();
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures");
-        fs::copy(fixtures.join(version).join("raft.redb"), dir.path().join("raft.redb")).unwrap();
-        assert_continues(dir.path()).await;
-    }
-}
-
-async fn assert_continues(dir: &Path) {
-    for round in 0..2 {
-        let snapshots = SnapshotPolicy { entries: 20, keep_entries: 5, ..SnapshotPolicy::default() };
-        let (handle, machine) = single_voter::start(RaftOptions { snapshots, ..options(dir) }).await;
-        let expected: Vec<_> = (0..30 + round * 30).map(|number| format!("entry {number}")).collect();
-        assert_eq!(machine.texts(), expected);
-        for number in expected.len()..expected.len() + 30 {
-            handle.propose(format!("entry {number}").into_bytes()).await.unwrap();
-        }
-        handle.shutdown().await.unwrap();
-    }
 }

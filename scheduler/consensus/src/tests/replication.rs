@@ -210,7 +210,7 @@ fn members_change_and_are_found_again_after_a_crash() {
     for id in 1..=3 {
         group.crash(id);
     }
-    group.messages.0.lock().unwrap().clear();
+    group.messages.0.lock().clear();
     group.start(1);
     group.run(60);
     assert_eq!(group.leader(), None, "one of three is no majority, also after a crash");
