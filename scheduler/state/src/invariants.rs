@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, GroupId, JobId, Owner, RunId, TaskId};
 use imbl::{OrdMap, OrdSet};
 use spec::app::App;
@@ -24,6 +23,7 @@ use crate::model::{
     Group, JobEntry, Lock, Presence, Run, Scheduling, State, StopReason, Task, VolumeClaim, VolumeCopy,
     groups_around, max_capacity, stored_bytes,
 };
+use crate::past::OldRule;
 
 /// Returns a sentence for each broken invariant; none if the state is valid.
 pub fn broken_invariants(state: &State) -> Vec<String> {
@@ -36,7 +36,7 @@ pub fn broken_invariants(state: &State) -> Vec<String> {
     check_holdings(state, &mut found);
     state.volumes.iter().for_each(|(key, claim)| check_claim(state, key, claim, &mut found));
     state.apps.iter().for_each(|(id, entry)| check_app(state, id, entry, &mut found));
-    let has_groups = state.feature_level().since_0_3();
+    let has_groups = !state.follows(OldRule::ImpliedGroups);
     state.groups.iter().for_each(|(id, group)| check_group(state, id, group, has_groups, &mut found));
     check_root_changes(state, &mut found);
     check_service_ports(state, &mut found);
@@ -472,7 +472,7 @@ fn check_agent(id: &AgentId, agent: &Agent, expected: &ExpectedReservation, foun
 }
 
 fn check_app(state: &State, id: &AppId, entry: &AppEntry, found: &mut Vec<String>) {
-    let instances: BTreeSet<_> = entry.pending_restarts.iter().map(|pending| pending.uuid).cold_collect();
+    let instances: BTreeSet<_> = entry.pending_restarts.iter().map(|pending| pending.uuid).collect();
     let are_versions_valid = entry.versions.iter().all(|app| app.id == *id)
         && entry.versions.iter().is_sorted_by(|a, b| a.version < b.version);
     require(found, entry.app.id == *id && are_versions_valid, || format!("{id} is stored under a wrong key"));
@@ -610,7 +610,7 @@ fn check_deployments(state: &State, found: &mut Vec<String>) {
     });
     let deployments = state.deployments.values();
     let pairs: BTreeSet<_> =
-        deployments.flat_map(|one| one.after.iter().map(move |awaited| (*awaited, one.id))).cold_collect();
+        deployments.flat_map(|one| one.after.iter().map(move |awaited| (*awaited, one.id))).collect();
     require(found, state.awaited_deployments.iter().eq(&pairs), || {
         "awaited deployments are not those for which others wait".to_owned()
     });
@@ -724,13 +724,15 @@ fn check_trust(state: &State, found: &mut Vec<String>) {
 }
 
 fn check_access(state: &State, found: &mut Vec<String>) {
-    let Access { requires_tokens: _, tokens, policies, quotas, secrets, protected, audit } = &state.access;
+    let Access { requires_tokens: _, tokens, policies, quotas, secrets, protected, openings, audit } =
+        &state.access;
     for (count, max, what) in [
         (tokens.len(), ACCESS_TOKENS_MAX, "access tokens"),
         (policies.len(), GROUP_POLICIES_MAX, "policies"),
         (quotas.len(), QUOTAS_MAX, "quotas"),
         (protected.len(), GROUP_POLICIES_MAX, "protected groups"),
         (secrets.len(), SECRETS_MAX, "secrets"),
+        (openings.len(), crate::limits::OPENINGS_MAX, "entries of the firewall"),
         (audit.changes.len(), AUDIT_CHANGES_MAX, "audited changes"),
         (audit.refusals.len(), AUDIT_REFUSALS_MAX, "audited refusals"),
     ] {

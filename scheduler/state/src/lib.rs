@@ -2,7 +2,8 @@
 //!
 //! `model` has the entities, the commands and the queries, `apply` turns a log entry into a new state, `format` writes and
 //! reads entries and snapshots, and `invariants` says what holds after each entry. [`feasibility`] decides whether a task fits
-//! on an agent, for `apply` and the planner alike. `derived` has the leader's plans and tables.
+//! on an agent, for `apply` and the planner alike. `derived` has the leader's plans and tables, and `past` what the
+//! stored data of earlier releases needs.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -14,6 +15,7 @@ mod invariants;
 pub mod limits;
 mod model;
 mod observed_conditions;
+mod past;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -27,6 +29,7 @@ pub use format::snapshot::{CHUNK_BYTES_MAX, ChunkEncoder, SnapshotError};
 pub use format::snapshot::{chunks_to_records, records_to_chunks};
 pub use invariants::{broken_invariants, broken_invariants_after, broken_invariants_since, times_in};
 pub use model::*;
+pub use past::UnreleasedLevel;
 
 /// What keeps new tasks away from agents and is not replicated.
 pub mod agent_condition {

@@ -82,7 +82,7 @@ pub(crate) const OLDER_RUNS_MAX: usize = 200;
 pub(crate) const SIZE_CHANGES_KEPT_MAX: usize = 200;
 
 /// Days after which the short record of an ended run may go.
-pub const RUN_RECORD_DAYS: u64 = 31;
+pub(crate) const RUN_RECORD_DAYS: u64 = 31;
 
 /// Short records of ended runs, of all groups together. Beyond, the top-level group whose records take the most space loses its oldest.
 pub(crate) const RUN_RECORDS_MAX: usize = 100_000;
@@ -110,6 +110,9 @@ pub(crate) const SILENCES_MAX: usize = 1000;
 
 /// Unresolved alerts of a channel, and apps and jobs with problems on their timeline. Both are in the replicated state.
 pub const ALERTS_MAX: usize = 1000;
+
+/// Networks and ports that are listed for the firewall. 409 beyond.
+pub(crate) const OPENINGS_MAX: usize = 1000;
 
 /// Groups with a policy. 409 beyond.
 pub(crate) const GROUP_POLICIES_MAX: usize = 1000;

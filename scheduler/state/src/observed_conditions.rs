@@ -141,6 +141,7 @@ impl ObservedConditions {
                 logs,
                 busy_ports,
                 is_disk_dead,
+                firewall,
             } = machine;
             let disk_text =
                 if *is_disk_silent { "a disk cannot be written" } else { "a disk is nearly full or slow" };
@@ -155,6 +156,7 @@ impl ObservedConditions {
                 busy_ports: busy_ports.clone(),
                 processes: processes.as_ref().map(|_| "no more processes can be started".to_owned()),
                 logs: logs.as_ref().map(|_| "logs are not archived or shipped".to_owned()),
+                firewall: firewall.as_ref().map(|_| "the firewall does not work".to_owned()),
                 network: network.as_ref().map(|_| "the cluster network does not work".to_owned()),
             }
         };

@@ -42,18 +42,14 @@ impl State {
             self.now = self.now.plus_millis(mutants::noise());
         }
         let ids = InstanceIds::new(self.now, entry.seed, index);
-        let changes = entry.commands.iter().filter(|command| matches!(command.change(), Command::Deploy(_)));
+        let changes = entry.commands.iter().filter(|command| !command.put_apps().is_empty());
         let events = Vec::with_capacity(EVENTS_PER_CHANGE * changes.count());
         let mut context = ApplyContext { state: self, events, ids, requester: None };
-        let was_before_0_5 = !context.state.feature_level().since_0_5();
+        let earlier_level = context.state.feature_level();
         let outcomes = entry.commands.into_iter().map(|command| context.apply_command(command)).collect();
         let mut events = context.events;
-        if was_before_0_5 && self.feature_level().since_0_5() {
-            // Earlier releases also deleted copies that nobody had named.
-            self.withdraw_deletions();
-        }
-        if was_before_0_5 == self.feature_level().since_0_5() {
-            self.reread_routes();
+        if self.feature_level() != earlier_level {
+            self.migrate_from(earlier_level);
         }
         // Readers keep the events for a while, and refused changes have caused none.
         events.shrink_to_fit();
@@ -127,6 +123,7 @@ impl ApplyContext<'_> {
             Command::Autoscale { id, app, decision } => self.autoscale(id, &app, decision),
             Command::StartScheduled { app, planned_until } => Ok(self.start_scheduled(&app, planned_until)),
             Command::Machine(command) => Ok(self.apply_machine_command(command)),
+            Command::RecordFailure(failure) => Ok(self.state.record_failed_change(*failure)),
             Command::SetTimeBack { to } => Ok(self.set_time_back(to)),
             Command::SetIngressPage { id, kind, page } => self.state.set_ingress_page(id, kind, page),
             Command::Alert(command) => self.state.alerting.apply(command, self.state.now),

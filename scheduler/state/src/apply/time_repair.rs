@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::time::Timestamp;
 use imbl::{OrdMap, Vector};
 use mutants::Mutant;
@@ -17,6 +16,7 @@ use crate::model::{
     AppEntry, Attempt, CertificateSource, Event, Eviction, Group, GroupOriginals, Originals, Outcome,
     RunInfo, Scheduling, State, TaskFailure, Versions, stored_bytes,
 };
+use crate::past::OldRule;
 
 impl ApplyContext<'_> {
     pub(super) fn set_time_back(&mut self, to: Timestamp) -> Outcome {
@@ -30,9 +30,9 @@ impl ApplyContext<'_> {
         }
         let slots = (0..=to.millis()).rev().map(Timestamp::from_millis);
         let moved: BTreeMap<_, _> =
-            times.into_iter().rev().zip(slots).take_while(|(time, slot)| time > slot).cold_collect();
+            times.into_iter().rev().zip(slots).take_while(|(time, slot)| time > slot).collect();
         set_back_credentials(state, to);
-        if state.feature_level().since_0_7()
+        if !state.follows(OldRule::BackupsIgnoreClock)
             && let Some(backups) = state.backups.as_mut().map(Arc::make_mut)
         {
             backups.set_time_back(state.now, to);
@@ -169,6 +169,7 @@ impl<'a> TimeVisitor<'a> {
         for (group, mut releases) in state.group_releases.clone() {
             for release in Arc::make_mut(&mut releases).iter_mut().map(Arc::make_mut) {
                 self.times([&mut release.version]);
+                self.times(release.failure.iter_mut().flat_map(|it| [&mut it.version, &mut it.at]));
                 self.times(release.images.iter_mut().map(|(_, image)| &mut image.pushed_at));
                 release.apps.iter_mut().flatten().for_each(|app| self.definition(&mut app.0));
             }
@@ -200,6 +201,10 @@ impl<'a> TimeVisitor<'a> {
             entry.stable_version.iter_mut().chain(&mut entry.partial).chain([&mut entry.served_until]),
         );
         self.times(entry.earlier_stable.iter_mut().chain(&mut entry.recovered));
+        for rejected in &mut entry.rejected {
+            self.times([&mut rejected.config]);
+            self.times(rejected.failure.iter_mut().flat_map(|it| [&mut it.version, &mut it.at]));
+        }
         self.times(entry.inputs.iter_mut().flat_map(|inputs| [&mut inputs.config, &mut inputs.since]));
         if let Some(delay) = entry.delay.as_mut().filter(|_| !mutants::is_enabled(Mutant::KeepFutureDelays)) {
             self.times([&mut delay.since, &mut delay.grown_at, &mut delay.begun_at]);

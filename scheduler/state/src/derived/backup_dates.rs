@@ -12,7 +12,6 @@
 
 use std::collections::BTreeMap;
 
-use base::cold::ColdSort;
 use base::time::Timestamp;
 use mutants::Mutant;
 use spec::backups::{BackupSnapshot, BackupSubject, RECENT_SECONDS};
@@ -95,7 +94,7 @@ pub fn correct_dates(
             corrected.push(snapshot.clone());
         }
     }
-    snapshots.cold_sort_by_key(|snapshot| snapshot.at);
+    snapshots.sort_by_key(|snapshot| snapshot.at);
     corrected
 }
 

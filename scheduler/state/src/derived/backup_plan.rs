@@ -1,4 +1,12 @@
 //! Decides what is backed up and when, and where the volumes of a lost cluster go.
+//!
+//! The state has the waiting steps and their last results, and this module orders them. Agents take one at a time, so the
+//! repository needs no locks. An agent first uploads the resting files in place, then captures the volume, and saves a snapshot
+//! that reuses their blobs.
+//!
+//! A lost cluster returns with all agents marked lost. Each claim stays on its old agent until an ordinary restore switches it,
+//! which makes its tasks wait. `State::whole_backup` picks the instant for connected volumes, and `derived/rehearsal.rs` turns a
+//! saved state into one that acts on nothing.
 
 use std::sync::Arc;
 
@@ -9,23 +17,13 @@ use spec::backups::{BackupSnapshot, BackupSubject};
 use spec::job::cron::{Cron, time_zone};
 use spec::primitives::resources::Resources;
 
-use crate::feasibility::speaks;
 use crate::model::{
-    Agent, BackupCommand, BackupRecord, BackupRecovery, Backups, Command, CommandEntry, Presence, State,
-    VolumeClaim,
+    BackupCommand, BackupRecord, BackupRecovery, Backups, Command, CommandEntry, Presence, State, VolumeClaim,
 };
+use crate::past::OldRule;
 
-/// The version of the protocol from which agents make backups.
-const BACKUPS_SINCE: u16 = 10;
 /// The pauses before a failed step is repeated. They are few, because each attempt may freeze a database.
 const RETRY_SECONDS: [u64; 3] = [60, 900, 7200];
-
-impl Agent {
-    /// Whether the agent can work with a repository.
-    pub fn can_back_up(&self) -> bool {
-        self.can_hold_trees() && speaks(&self.info.version, BACKUPS_SINCE)
-    }
-}
 
 impl Backups {
     /// Returns how a subject has fared.
@@ -126,7 +124,7 @@ impl State {
             *subject < BackupSubject::Cluster && self.expiries.keys().any(|group| subject.is_in(group))
         };
         self.backup_subjects()
-            .filter(move |subject| !self.feature_level().since_0_6() || !is_preview(subject))
+            .filter(move |subject| self.follows(OldRule::UncomparedBackups) || !is_preview(subject))
     }
 
     /// Returns the subjects of an app, a job, a shared volume or a group that are `within` a token's group.
@@ -293,7 +291,7 @@ impl State {
         if let Some(agent) = connected
             .iter()
             .filter_map(|other| self.agents.get(&other.agent))
-            .find(|agent| agent.can_back_up())
+            .find(|agent| agent.can_hold_trees())
         {
             return Some(agent.id.clone());
         }
@@ -306,7 +304,7 @@ impl State {
             .filter(|app| !app.run_to_completion)
             .flat_map(|app| (0..app.instances).map(|_| app.resources()));
         let needed = tasks.fold(Resources::default(), |sum, task| sum.plus(&task));
-        self.target_for_claim(claim, |agent| agent.can_back_up() && needed.fits(&agent.free()))
+        self.target_for_claim(claim, |agent| agent.can_hold_trees() && needed.fits(&agent.free()))
             .map(|agent| agent.id.clone())
     }
 }

@@ -2,12 +2,15 @@
 //!
 //! The waits keep within the limits of Let's Encrypt: 5 failed validations of a name in an hour, one a day in the long run, and
 //! 300 new orders in 3 hours. An authority that has other limits says how long to wait.
+//!
+//! Certificates, ACME orders and their failures are in the replicated state, so a new leader continues an order and keeps to the
+//! backoff. The leader's `route_certificates` does the I/O, which includes starting the job for DNS-01.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
+use base::backoff::Backoff;
 use base::ids::{AppId, JobId};
 use base::time::Timestamp;
 
@@ -197,7 +200,8 @@ impl CertificateFailure {
             earlier.map_or((now, 0, 0), |it| (it.since, it.attempts, it.refusals));
         let refused =
             now.plus_seconds(60 * REFUSAL_MINUTES[(refusals as usize).min(REFUSAL_MINUTES.len() - 1)]);
-        let retried = now.plus_seconds((RETRY_SECONDS << attempts.min(10)).min(HOUR_SECONDS));
+        let retried =
+            now.plus_seconds(Backoff::from_secs(RETRY_SECONDS, HOUR_SECONDS).after(attempts).as_secs());
         let retry_at = match &fault {
             CertificateFault::NoSecret { .. } | CertificateFault::BadSecret { .. } => None,
             CertificateFault::RateLimited { until, .. } => {
@@ -375,7 +379,7 @@ impl State {
             let record = hosts.get(host)?;
             Some((record.order.is_none(), record.certificate.as_ref().map(|it| it.expires_at)))
         });
-        let needed: BTreeSet<&str> = needs.iter().map(|need| need.host.as_str()).cold_collect();
+        let needed: BTreeSet<&str> = needs.iter().map(|need| need.host.as_str()).collect();
         for (host, record) in hosts.iter().filter(|(host, _)| !needed.contains(&***host)) {
             found.extend(record.work_without_route(is_full, now).map(|work| (host.clone(), work)));
         }

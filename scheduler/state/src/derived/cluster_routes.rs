@@ -7,17 +7,13 @@ use std::sync::Arc;
 use mutants::Mutant;
 use routes::{HttpRoute, RouteRules, RoutingTable, WeightedBackend};
 
-use crate::feasibility::speaks;
-use crate::model::{Agent, MasterInfo, Presence, State};
+use crate::model::{Agent, MasterInfo, State};
 
 /// What stands for the app in the route of the web UI and the API. It is no valid id.
 pub const API_ROUTE: &str = "(api)";
 /// The masters have limits of their own, and some requests wait for minutes.
 const API_TIMEOUT_MILLIS: u32 = 3_600_000;
-/// Earlier agents cannot read a table with withdrawn ingresses.
-const WITHDRAWAL_SINCE: u16 = 11;
-/// Nor one with the outer addresses of ingresses, of which a few are enough.
-const DOORS_SINCE: u16 = 12;
+/// A few outer addresses of ingresses are enough.
 const DOORS_MAX: usize = 8;
 
 impl State {
@@ -34,14 +30,7 @@ impl State {
             ..HttpRoute::default()
         };
         let routes = settings.api_host.iter().map(route).collect();
-        let mut withdrawn = self.withdrawn_ingresses();
-        let reads_it = |agent: &Arc<Agent>| {
-            agent.presence == Presence::Lost || speaks(&agent.info.version, WITHDRAWAL_SINCE)
-        };
-        if !withdrawn.is_empty() && !self.agents.values().all(reads_it) {
-            withdrawn.clear();
-        }
-        let doors = self.outer_doors();
+        let (withdrawn, doors) = (self.withdrawn_ingresses(), self.outer_doors());
         RoutingTable { routes, front: settings.front.clone(), withdrawn, doors, ..RoutingTable::default() }
     }
 
@@ -56,9 +45,7 @@ impl State {
         doors.sort();
         doors.dedup();
 
-        let reads_them =
-            |agent: &Arc<Agent>| agent.presence == Presence::Lost || speaks(&agent.info.version, DOORS_SINCE);
-        if doors.len() > 1 && self.agents.values().all(reads_them) { doors } else { Vec::new() }
+        if doors.len() > 1 { doors } else { Vec::new() }
     }
 
     /// Whether the API has this host. An app with a path of it would get the cookies of the web UI.

@@ -4,6 +4,7 @@ mod backup_dates;
 mod backup_plan;
 pub(crate) mod certificate_plan;
 mod cluster_routes;
+mod firewall_table;
 pub(crate) mod network_table;
 mod rehearsal;
 pub(crate) mod routing_table;

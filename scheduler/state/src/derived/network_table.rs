@@ -1,9 +1,14 @@
 //! Derives from the state the table of the cluster network: its machines, its containers, and the tasks behind each address.
+//!
+//! The state has each machine's public key and subnet, and the lasting addresses of apps and services
+//! (`model/traffic/network.rs`). With the tasks they make one `NetworkTable`, which all agents follow. Each derives the nftables
+//! elements of the addresses that have changed (`network/rules.rs`), applies them in one transaction, and saves the table for its
+//! next start. The caller's machine translates addresses, and the destination's machine decides which groups may connect. The
+//! caller also leaves out the backends on machines that don't answer its pings (`network/silence.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, Owner};
 use spec::app::cluster_network::{DIRECT_PORTS_LABEL, ServiceLabel, top_level_group};
 use spec::app::routing::RouteAddress;
@@ -121,7 +126,7 @@ impl State {
     fn add_absent_machines(&self, network: &ClusterNetwork, table: &mut NetworkTable) {
         let is_absent = |agent: &Agent| agent.names_withdrawn || agent.presence == Presence::Lost;
         let present = self.agents.values().filter(|agent| !is_absent(agent));
-        let present: BTreeSet<_> = present.map(|agent| agent.info.ip).cold_collect();
+        let present: BTreeSet<_> = present.map(|agent| agent.info.ip).collect();
         for agent in self.agents.values().filter(|agent| is_absent(agent)) {
             let subnet = network.members.get(&agent.id).map(|member| member.subnet);
             table.away.extend(subnet);
@@ -185,7 +190,7 @@ impl State {
             Some((address, container))
         });
         // Sorted, so that the later of two containers with one address stays.
-        containers.cold_collect::<BTreeSet<_>>().into_iter().collect()
+        containers.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     fn reachable_from(&self, app: &App) -> Vec<String> {

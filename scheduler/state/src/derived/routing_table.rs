@@ -1,4 +1,17 @@
 //! Derives from the state which routes are served, their backends, and the table of the ingresses.
+//!
+//! 1. `spec::routing` derives an app's routes from its `routes` and its labels. `apply` indexes them, and records which group
+//!    owns each host and port (`model/traffic/route_owners.rs`).
+//! 2. This module turns the state into a `RoutingTable`. The leader adds the certificates, and feeds it to the agents that run an
+//!    ingress. Other agents get a table with only the published ports, if there are any.
+//! 3. The agent passes the table to the ingress process over a Unix socket (`ingress_supervisor.rs`), and reports its listeners,
+//!    problems and traffic. These reports live only in the leader's memory.
+//! 4. A task that is to stop leaves the table first. The control loop delays its kill while an ingress reports traffic to it
+//!    (`control/traffic/ingress_backends.rs`). A new one enters only once its port accepts connections
+//!    (`model/traffic/closed_ports.rs`).
+//!
+//! Fields and labels become `RouteRules`, which `ingress/src/rules` applies. Trusted proxies and the API's route are rows of no
+//! app (`cluster_routes`).
 
 use std::net::SocketAddr;
 
@@ -47,8 +60,7 @@ pub struct RouteBackend<'a> {
 impl RouteStatus {
     /// Says why the route is not served, and what to do about it.
     pub fn warning(&self) -> Option<String> {
-        let reason =
-            spec::explain::spelling::respelt(&self.obstacle.as_ref()?.reason(&self.app, &self.route.address));
+        let reason = self.obstacle.as_ref()?.reason(&self.app, &self.route.address);
         Some(format!("the route {} is not served: {reason}", self.route.address))
     }
 }
@@ -73,7 +85,7 @@ impl RouteObstacle {
             Self::PortNotAllowed => {
                 let (group, port) = (GroupId::of_app(app), address.port().unwrap_or_default());
                 format!(
-                    "the port {port} is not allowed in the group {group}. An administrator allows it with `clusterctl policy \
+                    "the port {port} is not allowed in the group {group}. An administrator allows it with `clusterctl policies \
                      set {group} --route-port {port}`"
                 )
             }
@@ -291,10 +303,7 @@ fn is_kept_unhealthy(task: &Task) -> bool {
 
 fn http_route(app: &AppId, route: &AppRoute, is_trusted: &dyn Fn(&str) -> bool) -> HttpRoute {
     let AppRoute { address, port, origin, options } = route;
-    // Labels name entry points that mean nothing here, and a login must not go in the clear because of that.
-    let has_login =
-        options.rules.iter().any(|rules| rules.basic_auth.is_some() || rules.forward_auth.is_some());
-    let prefers_https = (matches!(origin, RouteOrigin::Field(_)) || has_login) && !options.http_only;
+    let prefers_https = matches!(origin, RouteOrigin::Field(_)) && !options.http_only;
     let cookie = || format!("gantry_{:08x}", crc32fast::hash(format!("{app} {port}").as_bytes()));
     HttpRoute {
         app: app.to_string(),
@@ -310,6 +319,7 @@ fn http_route(app: &AppId, route: &AppRoute, is_trusted: &dyn Fn(&str) -> bool) 
         strip_prefix: options.strip_prefix,
         http_only: options.http_only,
         redirect_to_https: options.redirect_to_https
+            || route.needs_https()
             || prefers_https && address.host().is_some_and(is_trusted),
         hsts: options.hsts,
         sticky_cookie: options.sticky.then(cookie),

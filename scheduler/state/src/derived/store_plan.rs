@@ -3,21 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, GroupId, TreeId, TreeKey};
 use base::random::splitmix64;
 use base::time::Timestamp;
 use spec::app::App;
 
 use crate::feasibility::condition::AgentCondition;
-use crate::feasibility::speaks;
 use crate::limits::UNUSED_TREE_SECONDS_MAX;
 use crate::model::apps::versions::KeptDefinition;
 use crate::model::{Agent, Presence, SavedFiles, State, TREE_COPIES, TreeRecord};
 
-/// The version of the protocol from which agents have a store.
-const STORE_SINCE: u16 = 9;
-const SAVING_SINCE: u16 = 10;
 /// Time after which holders read a tree again, so that damage is repaired while another copy is intact.
 const CHECK_SECONDS: u64 = 86_400;
 /// Number of agents that are tried for the copies of one tree.
@@ -44,16 +39,9 @@ pub struct WantedCopies {
 }
 
 impl Agent {
-    /// Whether the agent saves and sends results and checkpoints.
-    pub fn can_save_files(&self) -> bool {
-        speaks(&self.info.version, SAVING_SINCE)
-    }
-
-    /// Whether the agent can hold trees.
+    /// Whether the agent can hold trees, and work with a repository of backups.
     pub fn can_hold_trees(&self) -> bool {
-        self.presence == Presence::NotLost
-            && !self.info.runtimes.hollow
-            && speaks(&self.info.version, STORE_SINCE)
+        self.presence == Presence::NotLost && !self.info.runtimes.hollow
     }
 }
 
@@ -193,7 +181,7 @@ impl State {
             .images
             .iter()
             .map(|(tag, image)| TreeKey { group: tag.group.clone(), tree: image.tree });
-        let mut in_use: BTreeSet<TreeKey> = tagged.cold_collect();
+        let mut in_use: BTreeSet<TreeKey> = tagged.collect();
         let mut add = |path: &str, tree: TreeId| {
             in_use.extend(self.store.tree_for(path, tree).map(|(key, _)| key.clone()))
         };

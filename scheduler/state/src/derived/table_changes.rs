@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, Owner};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
@@ -24,6 +23,8 @@ pub struct TableChanges {
     pub concerns_addresses: bool,
     /// Whether [`State::network_machines`] may have another result, other than by the tasks of absent machines.
     pub concerns_machines: bool,
+    /// Whether [`State::firewall_table`] may have another result.
+    pub concerns_firewall: bool,
 }
 
 /// Returns the keys whose values differ between two versions of a map, at the cost of the differences.
@@ -56,13 +57,17 @@ impl State {
                 .iter()
                 .any(|owner| matches!(owner, Owner::App(id) if asked(before, id) != asked(self, id)));
         owners.extend(changed_keys(&before.tasks, &self.tasks).map(|task| task.instance.owner.clone()));
+        let has_other_openings = before.access.openings != self.access.openings;
+        let mut concerns_firewall = concerns_machines
+            || before.masters != self.masters
+            || has_other_openings && !mutants::is_enabled(Mutant::StaleOpenings);
         for id in changed_keys(&before.agents, &self.agents) {
             let is_silent = |agent: &Agent| agent.names_withdrawn && !mutants::is_enabled(Mutant::StaleRows);
             let read = |state: &Self| {
                 state.agents.get(id).map(|agent| (agent.info.clone(), agent.presence, is_silent(agent)))
             };
             if read(before) != read(self) {
-                (concerns_addresses, concerns_machines) = (true, true);
+                (concerns_addresses, concerns_machines, concerns_firewall) = (true, true, true);
                 owners.extend(self.tasks_on(id).map(|task| task.id.instance.owner.clone()));
             }
         }
@@ -74,16 +79,15 @@ impl State {
         if let (Some(earlier), Some(network)) = (&before.network, &self.network)
             && earlier.addresses != network.addresses
         {
-            let names: BTreeSet<_> = changed_keys(&earlier.addresses, &network.addresses).cold_collect();
+            let names: BTreeSet<_> = changed_keys(&earlier.addresses, &network.addresses).collect();
             let named = self.definitions().filter(|app| {
                 AddressName::of(app).chain(AddressName::of_replicas(app)).any(|name| names.contains(&name))
             });
             owners.extend(named.map(|app| Owner::App(app.id.clone())));
         }
         // One app's route can take the place of another's.
-        let hosts: BTreeSet<&str> = changed_keys(&before.certificates.hosts, &self.certificates.hosts)
-            .map(|host| &**host)
-            .cold_collect();
+        let hosts: BTreeSet<&str> =
+            changed_keys(&before.certificates.hosts, &self.certificates.hosts).map(|host| &**host).collect();
         // A change of its segments is enough to take an app out of a Traefik's reach.
         let is_left = |state: &Self, app| {
             state.app(app).is_some_and(|entry| state.leaves_labels_to_traefik(&entry.app))
@@ -114,10 +118,10 @@ impl State {
         }
         // Rules read secrets, and the tasks of an authentication service in their top-level group.
         let secrets: BTreeSet<&str> =
-            changed_keys(&before.access.secrets, &self.access.secrets).map(|name| &**name).cold_collect();
+            changed_keys(&before.access.secrets, &self.access.secrets).map(|name| &**name).collect();
         let apps =
             owners.iter().filter_map(|owner| if let Owner::App(app) = owner { Some(app) } else { None });
-        let groups: BTreeSet<String> = apps.map(|app| top_level_group(app).to_owned()).cold_collect();
+        let groups: BTreeSet<String> = apps.map(|app| top_level_group(app).to_owned()).collect();
         for app in self.routing.with_logins.iter().filter(|_| !secrets.is_empty() || !groups.is_empty()) {
             if self.routing.routes_of(app).iter().filter_map(|route| route.options.rules.as_ref()).any(
                 |rules| {
@@ -128,6 +132,6 @@ impl State {
                 owners.insert(Owner::App(app.clone()));
             }
         }
-        TableChanges { owners, concerns_addresses, concerns_machines }
+        TableChanges { owners, concerns_addresses, concerns_machines, concerns_firewall }
     }
 }

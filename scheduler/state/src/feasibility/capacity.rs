@@ -7,10 +7,12 @@ use spec::task::template::Template;
 use spec::wire::AgentInfo;
 
 /// One dimension of [`Resources`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[allow(missing_docs)]
+#[strum(serialize_all = "lowercase")]
 pub enum ResourceKind {
     Cpus,
+    #[strum(serialize = "mem")]
     Memory,
     Disk,
     Gpus,
@@ -26,12 +28,7 @@ impl ResourceKind {
 
     /// Returns the field of a definition that asks for it.
     pub fn field(self) -> &'static str {
-        match self {
-            Self::Cpus => "cpus",
-            Self::Memory => "mem",
-            Self::Disk => "disk",
-            Self::Gpus => "gpus",
-        }
+        self.into()
     }
 
     fn amount(self, resources: &Resources) -> u64 {

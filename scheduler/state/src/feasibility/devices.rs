@@ -2,10 +2,12 @@
 //!
 //! GPUs are also counted as a resource, so that placement finds agents by their number. Agents before 0.3 do not say
 //! which GPUs they have: their tasks see all of them, and get none in particular.
+//!
+//! An agent lists its devices when it registers. Placement assigns them like host ports, and `apply` verifies that they are free.
+//! GPUs are also counted as a resource, so that the placement index can search by them.
 
 use std::collections::BTreeSet;
 
-use base::cold::ColdCollect;
 use mutants::Mutant;
 use spec::app::devices::{Device, GPU};
 use spec::task::template::Template;
@@ -46,7 +48,7 @@ impl AgentView<'_> {
         let Allocated::Given { devices, .. } = allocated else {
             return needed.all(|(kind, count)| self.free_devices(kind).count() >= count);
         };
-        let distinct: BTreeSet<u16> = devices.iter().copied().cold_collect();
+        let distinct: BTreeSet<u16> = devices.iter().copied().collect();
         let of_kind =
             |kind: &str| devices.iter().filter(|position| self.is_of_kind(**position, kind)).count();
         let mut total = 0;

@@ -28,16 +28,14 @@ pub use amounts::Amounts;
 pub use capacity::{CapacityShortfall, ResourceKind};
 pub use devices::DeviceRequirements;
 pub use host_ports::{PortProblem, PortRequirements};
-pub(crate) use requirement::VOLUME_TRANSFERS_SINCE;
-pub use requirement::{
-    Feasibility, JOB_VOLUMES_SINCE, OLD_PROTOCOL, ROLES_SINCE, RUNS_SINCE, Requirement, RequirementKind,
-    field_value, speaks,
-};
+pub use requirement::{Feasibility, Requirement, RequirementKind, field_value};
 pub use task_counts::{AppTaskCounts, CountHistogram, TaskCounts, counts_tasks};
 
 /// Why an agent cannot take one more task of an app: Marathon's reasons, in its order. An agent is counted
 /// under the first that applies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 pub enum Reason {
     /// The app does not accept resources that are reserved for the agent's role, or only those of another one.
     UnfulfilledRole,
@@ -63,6 +61,11 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// Returns the word that the API, the pages and the metrics show.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+
     /// All reasons, in the order in which they are checked.
     pub const ALL: [Self; 10] = [
         Self::UnfulfilledRole,
@@ -113,6 +116,8 @@ pub struct Requirements {
     pub is_best_effort: bool,
     /// Whether a cordoned or drained agent may take the task, because a transfer of its volumes has stopped the one before.
     pub ignores_cordon: bool,
+    /// Whether the task is one of a run.
+    pub is_for_run: bool,
 }
 
 /// The host ports and devices that a task is to get.
@@ -144,15 +149,16 @@ impl Requirements {
             per_agent: template.is_per_agent().then(|| template.id().clone()),
             is_best_effort: template.is_best_effort(),
             ignores_cordon: false,
+            is_for_run: false,
         };
         #[cfg(debug_assertions)]
         let requirements = made_up::added_to(requirements);
         requirements
     }
 
-    /// Adds what the tasks of runs require besides.
+    /// Marks them as those of a run's task.
     pub(crate) fn for_run(mut self) -> Self {
-        self.of_agent.push(Requirement::for_protocol(RUNS_SINCE));
+        self.is_for_run = true;
         self
     }
 
@@ -160,30 +166,7 @@ impl Requirements {
     /// so these need not be among those that the agent allows.
     pub(crate) fn for_instance(mut self) -> Self {
         self.ports.may_be_outside = true;
-        self.for_run().for_newer_agents()
-    }
-
-    /// Leaves out the agents of earlier versions.
-    pub(crate) fn for_newer_agents(mut self) -> Self {
-        self.of_agent.push(Requirement::for_protocol(ROLES_SINCE));
-        self
-    }
-
-    /// Leaves out the agents that do not know which volumes belong to the instance of a job.
-    pub(crate) fn for_job_volumes(mut self) -> Self {
-        self.of_agent.push(Requirement::for_protocol(JOB_VOLUMES_SINCE));
-        self
-    }
-
-    /// Leaves out the agents that do not know frameworks.
-    pub(crate) fn for_framework(mut self) -> Self {
-        self.of_agent.push(Requirement::for_protocol(requirement::CONTAINERS_SINCE));
-        self
-    }
-
-    /// Whether these are the requirements of a run's task.
-    pub fn is_for_run(&self) -> bool {
-        self.of_agent.iter().any(|requirement| requirement.kind == RequirementKind::Protocol(RUNS_SINCE))
+        self.for_run()
     }
 
     /// Returns what the next task of an instance requires whose volumes are on an agent: this agent, and the resources that
@@ -254,12 +237,22 @@ impl Requirements {
     /// count the tasks of an app.
     pub fn is_equivalent_to(&self, other: &Self) -> bool {
         // A new field has to be compared too.
-        let Self { of_agent, runtime, amounts, ports, devices, per_agent, is_best_effort, ignores_cordon } =
-            self;
+        let Self {
+            of_agent,
+            runtime,
+            amounts,
+            ports,
+            devices,
+            per_agent,
+            is_best_effort,
+            ignores_cordon,
+            is_for_run,
+        } = self;
         (amounts, runtime, ports, devices) == (&other.amounts, &other.runtime, &other.ports, &other.devices)
             && *per_agent == other.per_agent
             && *is_best_effort == other.is_best_effort
             && *ignores_cordon == other.ignores_cordon
+            && *is_for_run == other.is_for_run
             && of_agent.iter().all(|it| it.counted().is_none())
             && of_agent.iter().map(|it| &it.kind).eq(other.of_agent.iter().map(|it| &it.kind))
     }

@@ -9,9 +9,9 @@ use spec::app::{Constraint, Operator, pattern};
 use spec::task::runtime::RuntimeKind;
 use spec::task::template::Template;
 use spec::wire::AgentInfo;
-pub use spec::wire::spoken::{OLD_PROTOCOL, speaks};
 
 use super::{AgentView, AppTaskCounts, CountHistogram, Reason};
+use crate::past;
 
 /// One requirement, prepared to be checked against many agents.
 #[derive(Clone, Debug)]
@@ -79,23 +79,10 @@ impl Requirement {
                 RequirementKind::Attribute(constraint)
             }
         });
-        let protocol = (template.is_composite()
-            || template.is_best_effort()
-            || template.has_trees()
-            || template.has_recent_fields())
-        .then_some(CONTAINERS_SINCE);
-        let protocol = template.has_fields_after_0_4().then_some(POD_SIDECARS_SINCE).or(protocol);
-        let protocol =
-            (template.is_replicated() || template.has_marker()).then_some(MEMBERS_SINCE).or(protocol);
-        let protocol =
-            protocol.or(template.is_indexed().then_some(ROLES_SINCE)).map(RequirementKind::Protocol);
+        let newest = template.has_newest_fields().then_some(spec::wire::VERSION);
+        let protocol = newest.or_else(|| past::protocol_for(template)).map(RequirementKind::Protocol);
         let kinds = std::iter::once(role).chain(template.runtimes().map(RequirementKind::Runtime));
         kinds.chain(protocol).chain(constraints).map(Self::from).collect()
-    }
-
-    /// Returns the requirement to speak this version of the protocol.
-    pub(super) fn for_protocol(version: u16) -> Self {
-        Self::from(RequirementKind::Protocol(version))
     }
 
     /// Returns what an instance with volumes requires besides.
@@ -142,7 +129,7 @@ impl Requirement {
         match &self.kind {
             RequirementKind::Role(_) => Some(Cow::Borrowed(info.role_name())),
             RequirementKind::Runtime(kind) => info.runtimes.reason_against(*kind).map(Cow::Borrowed),
-            RequirementKind::Protocol(_) => Some(Cow::Borrowed(&info.version)),
+            RequirementKind::Protocol(_) => Some(Cow::Owned(info.protocol().to_string())),
             RequirementKind::Data { .. } | RequirementKind::HeldData => None,
             RequirementKind::Attribute(constraint) => self
                 .named_address(constraint, info)
@@ -204,7 +191,9 @@ impl Requirement {
             (RequirementKind::Role(roles), Some(role)) if roles.is_empty() => role == "*",
             (RequirementKind::Role(roles), Some(role)) => roles.iter().any(|accepted| accepted == role),
             (RequirementKind::Runtime(_), why_not) => why_not.is_none(),
-            (RequirementKind::Protocol(protocol), Some(version)) => speaks(version, *protocol),
+            (RequirementKind::Protocol(protocol), Some(spoken)) => {
+                spoken.parse().is_ok_and(|spoken: u16| spoken >= *protocol)
+            }
             (RequirementKind::Attribute(constraint), Some(value)) => {
                 let wanted = constraint.value.as_deref();
                 match constraint.operator {
@@ -259,27 +248,7 @@ impl Requirement {
                 let name = if *runtime == RuntimeKind::Docker { "Docker" } else { "process runtime" };
                 format!("no {name} on this agent: {}", value.unwrap_or_default())
             }
-            RequirementKind::Protocol(RUNS_SINCE) => {
-                format!("agents run jobs since version 0.3, this one has {}: upgrade it", info.version)
-            }
-            RequirementKind::Protocol(CONTAINERS_SINCE) => {
-                let version = &info.version;
-                format!(
-                    "agents run pods, sidecars, init containers, best-effort runs, frameworks, and tasks with files, pushed images, shared volumes, plainEnv or checks with argv since version 0.4, this one has {version}: upgrade it"
-                )
-            }
-            RequirementKind::Protocol(MEMBERS_SINCE) => {
-                "members, primaryCheck and checkpoint.marker need an agent of 0.6 or later".to_owned()
-            }
-            RequirementKind::Protocol(POD_SIDECARS_SINCE) => {
-                format!(
-                    "agents run Compose services, restartInPlace and sidecars in pods since version 0.5, this one has {}: upgrade it",
-                    info.version
-                )
-            }
-            RequirementKind::Protocol(protocol) => {
-                format!("needs an agent with protocol {protocol}, this one has {}: upgrade it", info.version)
-            }
+            RequirementKind::Protocol(_) => format!("this agent has version {}: upgrade it", info.version),
             RequirementKind::Data { hostname, .. } if hostname.is_empty() => {
                 "the task belongs on another machine, such as that of the apps with sharesMachine".to_owned()
             }
@@ -308,23 +277,6 @@ impl Requirement {
         }
     }
 }
-
-/// The first version of the protocol in which agents know tasks that a run owns. Agents of versions 5 to 7 are refused, but masters
-/// of 0.3.0 have registered them, and `apply` must judge placements on them as these masters did.
-pub const RUNS_SINCE: u16 = 6;
-/// The first version of the protocol in which agents tell tasks which instance they are: of a job with roles, or of an
-/// indexed app.
-pub const ROLES_SINCE: u16 = 7;
-/// The first version of the protocol in which agents are told which persistent volumes the instance of a job has.
-pub const JOB_VOLUMES_SINCE: u16 = 8;
-/// The first version of the protocol in which a task may have several containers or a framework, or be best-effort.
-pub(super) const CONTAINERS_SINCE: u16 = 9;
-/// The first version of the protocol in which agents copy persistent volumes.
-pub(crate) const VOLUME_TRANSFERS_SINCE: u16 = 9;
-/// The first version of the protocol in which a pod may have sidecars.
-const POD_SIDECARS_SINCE: u16 = 10;
-/// The first version whose agents run a `primaryCheck`, and tell members their names.
-const MEMBERS_SINCE: u16 = 11;
 
 /// Whether GROUP_BY with a number admits one more task, as in Marathon 1.11: each group gets `instances /
 /// groups` tasks, and the first ones get one of the remainder each.

@@ -1,20 +1,15 @@
 //! Encodes a [`CommandEntry`] as a log entry: the number of its format, then each command as `postcard`
-//! writes it. Old formats stay readable, and an entry gets a format that all masters read. Below [`FeatureLevel::LEVEL_15`] an
-//! entry has the lowest format that can express it. From then on its format is the level of the cluster: `apply` follows other
-//! rules at each level, and a program that does not know these rules must not read the entry. The formats are the
-//! [`FeatureLevel`]s.
+//! writes it. The format is the [`FeatureLevel`] at which the entry was written, and old formats stay readable.
 
 use std::collections::BTreeMap;
 
 use base::ids::AgentId;
 use base::tagged::{Error, UnknownFields, put, put_record, put_records, take, take_record, take_records};
 use base::time::Timestamp;
-use spec::app::JsonApp;
 use spec::wire::TaskReport;
 
-use crate::model::{
-    ClientCommand, Command, CommandEntry, Deploy, Expect, FeatureLevel, Requester, UnreleasedLevel,
-};
+use crate::model::{ClientCommand, Command, CommandEntry, FeatureLevel, Requester};
+use crate::past::UnreleasedLevel;
 
 /// Upper bound for the bytes of an entry besides its commands.
 pub const ENTRY_OVERHEAD_BYTES: usize = 64;
@@ -22,8 +17,6 @@ pub const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// Maximum size of all entries in [`DecodedEntries`], in bytes. A single entry may be larger.
 const DECODED_BYTES_MAX: usize = 1 << 20;
 
-/// Numbers of the commands whose encoding differs from that of serde.
-const DEPLOY: u32 = 1;
 const PLACE: u32 = 6;
 const REGISTER_AGENT: u32 = 11;
 const REPORT: u32 = 14;
@@ -50,7 +43,6 @@ pub struct EncodedCommands {
     level: FeatureLevel,
     bytes: Vec<u8>,
     count: usize,
-    format: FeatureLevel,
 }
 
 /// A state of [`EncodedCommands`] that [`EncodedCommands::roll_back_to`] restores.
@@ -58,7 +50,6 @@ pub struct EncodedCommands {
 pub struct Savepoint {
     bytes: usize,
     count: usize,
-    format: FeatureLevel,
 }
 
 impl Savepoint {
@@ -71,8 +62,7 @@ impl Savepoint {
 impl EncodedCommands {
     /// Creates an empty list, to be read by masters of `level`.
     pub fn new(level: FeatureLevel) -> Self {
-        let format = if level.since_0_3() { level } else { FeatureLevel::ONE_MASTER };
-        Self { level, bytes: Vec::new(), count: 0, format }
+        Self { level: level.written(), bytes: Vec::new(), count: 0 }
     }
 
     /// Adds a command.
@@ -80,18 +70,17 @@ impl EncodedCommands {
         encode_command(command, self.level, &mut self.bytes)
             .expect("commands hold nothing that postcard or JSON cannot write");
         self.count += 1;
-        self.format = self.format.max(format_of(command, self.level));
     }
 
     /// Returns the current state, for [`Self::roll_back_to`].
     pub fn savepoint(&self) -> Savepoint {
-        Savepoint { bytes: self.bytes.len(), count: self.count, format: self.format }
+        Savepoint { bytes: self.bytes.len(), count: self.count }
     }
 
     /// Removes all commands that were added since the savepoint.
     pub fn roll_back_to(&mut self, savepoint: Savepoint) {
         self.bytes.truncate(savepoint.bytes);
-        (self.count, self.format) = (savepoint.count, savepoint.format);
+        self.count = savepoint.count;
     }
 
     /// Returns the size of the commands in bytes, without the header of the entry.
@@ -102,38 +91,31 @@ impl EncodedCommands {
     /// Returns the log entry with these commands: the same bytes as [`CommandEntry::encode`] yields.
     pub fn to_log_entry(&self, at: Timestamp, seed: u64) -> Vec<u8> {
         let mut entry = Vec::with_capacity(self.bytes.len() + ENTRY_OVERHEAD_BYTES);
-        entry.push(self.format.number());
+        entry.push(self.level.number());
         put(&(at, seed, self.count), &mut entry).expect("three numbers");
         entry.extend_from_slice(&self.bytes);
         entry
     }
 }
 
-/// Returns the lowest format that can express `command` as it is written for masters of `level`.
-fn format_of(command: &Command, level: FeatureLevel) -> FeatureLevel {
-    let is_packed = level.since_0_2() && matches!(command, Command::Deploy(deploy) if !deploy.put.is_empty());
-    command.feature_level().max(if is_packed { FeatureLevel::STORED_APPS } else { FeatureLevel::ONE_MASTER })
-}
-
 /// Appends a command: its number, then its fields in order.
 fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> Result<(), Error> {
-    let tagged = level.since_0_3();
     match command {
-        Command::Deploy(deploy) if !level.since_0_2() => put(&in_json(deploy), out),
-        Command::Place(placements) if tagged => {
+        Command::Place(placements) => {
             put(&PLACE, out)?;
             put_records(placements, out)
         }
-        Command::RegisterAgent { id, info } if tagged => {
+        Command::RegisterAgent { id, info } => {
             put(&(REGISTER_AGENT, id), out)?;
             put_record(info, out)
         }
-        Command::Report { agent, complete, reports } if tagged => {
+        Command::Report { agent, complete, reports } => {
             put(&(REPORT, agent, complete), out)?;
-            if level.reads_0_8() {
+            if level.reads_newest() {
                 return put_records(reports, out);
             }
-            put_records(&Vec::from_iter(reports.iter().map(|report| readable_at(level, report))), out)
+            let readable = |report: &TaskReport| TaskReport { is_cut_short: false, ..report.clone() };
+            put_records(&Vec::from_iter(reports.iter().map(readable)), out)
         }
         Command::FromClient(request) => {
             put(&(FROM_CLIENT, &request.by), out)?;
@@ -141,19 +123,6 @@ fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> 
         }
         _ => put(command, out),
     }
-}
-
-/// Returns a report without the fields that masters of this level would refuse.
-fn readable_at(level: FeatureLevel, report: &TaskReport) -> TaskReport {
-    let report = TaskReport { is_cut_short: false, ..report.clone() };
-    if level.since_0_7() {
-        return report;
-    }
-    let report = TaskReport { used: None, ..report };
-    if level.since_0_4() {
-        return report;
-    }
-    TaskReport { image: None, fault: None, containers: Box::default(), ..report }
 }
 
 /// Reads the next command of an entry of that format.
@@ -172,7 +141,7 @@ fn decode_command(rest: &mut &[u8], format: FeatureLevel) -> Result<Command, Err
 }
 
 fn decode_plain_command(rest: &mut &[u8], format: FeatureLevel) -> Result<Command, Error> {
-    if !format.since_0_3() {
+    if format.is_untagged() {
         return take(rest);
     }
     let start = *rest;
@@ -192,16 +161,6 @@ fn decode_plain_command(rest: &mut &[u8], format: FeatureLevel) -> Result<Comman
             take(rest)
         }
     }
-}
-
-/// Returns the serde form of [`Command::Deploy`] with its definitions in JSON, for masters below
-/// [`FeatureLevel::STORED_APPS`]. A tuple has the same bytes as the enum variant, since `postcard` adds
-/// nothing around fields.
-fn in_json(deploy: &Deploy) -> impl serde::Serialize {
-    let Deploy { id, force, put, remove, restart, kill, service_ports } = deploy;
-    let put = put.iter().map(|put| (JsonApp(put.app.0.clone()), put.expect));
-    let put: Vec<(JsonApp, Expect)> = put.collect();
-    (DEPLOY, *id, *force, put, remove.clone(), restart.clone(), kill.clone(), *service_ports)
 }
 
 impl CommandEntry {

@@ -233,7 +233,8 @@ pub enum AlertCommand {
 }
 
 /// Why an [`AlertCommand`] was refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum AlertRefusal {
     #[error("There is a channel '{0}' already: remove it, or choose another name")]
     ChannelExists(String),

@@ -37,7 +37,7 @@ pub struct CommandEntry {
 pub enum Command {
     /// Sets the cluster id: the first command of a new cluster. Ignored if the cluster has an id already.
     Bootstrap { cluster_id: Uuid },
-    /// Changes apps. The change is accepted as a whole or refused as a whole.
+    /// Changes apps. The change is accepted as a whole or refused as a whole. Clients' changes come as [`GroupCommand::Deploy`].
     Deploy(Deploy),
     /// Cancels a deployment; nothing is rolled back.
     CancelDeployment { id: DeploymentId },
@@ -141,6 +141,8 @@ pub enum Command {
     StartScheduled { app: AppId, planned_until: Timestamp },
     /// Changes what is known of machines.
     Machine(super::MachineCommand),
+    /// Records for good that a change is bad.
+    RecordFailure(Box<super::ReleaseFailure>),
 }
 
 impl Command {
@@ -165,6 +167,7 @@ impl Command {
             Command::Job(JobCommand::PlaceGang(placement)) => placement.places.len(),
             Command::Report { reports, .. } => reports.len(),
             Command::Deploy(deploy) => deploy.kill.len(),
+            Command::Group(GroupCommand::Deploy(change)) => change.deploy.kill.len(),
             Command::FromClient(request) => request.command.tasks(),
             _ => 0,
         }
@@ -306,7 +309,7 @@ pub enum KillReason {
     Preempted,
     /// A backup, a restore or a move needs the volumes of the task for itself.
     VolumesHeld,
-    /// The task restarts in place, and has crashed while a release watched it.
+    /// The task has failed its release: it has crashed and would restart in place, or its visitors get errors.
     Crashed,
     /// A user has cancelled its work, so there is nothing to save.
     Cancelled,
@@ -325,7 +328,7 @@ impl KillReason {
             Self::Outdated => "since its app was changed or restarted",
             Self::Removed => "since its app was removed",
             Self::Unhealthy => "since it was not healthy",
-            Self::Crashed => "since it crashed during its release",
+            Self::Crashed => "since it has failed its release",
             Self::Overdue => "since it did not start in time",
             Self::Returned => "since another task has replaced it while its agent was away",
             Self::Drained => "since its agent is drained",
@@ -368,7 +371,8 @@ pub const CHANGE_ATTEMPTS_MAX: usize = 5;
 
 /// The reason why a command was refused. The API answers each with Marathon's text and status
 /// (marathon.md section 3).
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum RefusalReason {
     #[error("An app with id [{0}] already exists.")]
     AppExists(AppId),
@@ -435,6 +439,21 @@ pub enum RefusalReason {
 }
 
 impl RefusalReason {
+    /// Returns what the audit log stores of it, such as `other-group`. Unlike the text, it is a part of the format.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Job(refusal) => refusal.into(),
+            Self::Group(refusal) => refusal.into(),
+            Self::Trust(refusal) => refusal.into(),
+            Self::Access(refusal) => refusal.into(),
+            Self::Volume(refusal) => refusal.into(),
+            Self::Store(refusal) => refusal.into(),
+            Self::Network(refusal) => refusal.into(),
+            Self::Alert(refusal) => refusal.into(),
+            other => other.into(),
+        }
+    }
+
     /// Whether the state has changed since the change was computed. It is computed again then, up to
     /// [`CHANGE_ATTEMPTS_MAX`] times.
     pub fn needs_new_attempt(&self) -> bool {

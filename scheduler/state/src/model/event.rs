@@ -81,6 +81,8 @@ pub enum Event {
 
     /// A master was added or removed, or has other addresses or another version.
     MastersChanged,
+    /// The firewall has opened or closed a network or a port.
+    OpeningsChanged,
 
     /// A deployment was accepted.
     DeploymentStarted { deployment: Arc<Deployment> },

@@ -16,6 +16,7 @@ use super::{
     canary_count,
 };
 use crate::feasibility::{AppTaskCounts, DeviceRequirements, Requirements};
+use crate::past::OldRule;
 
 /// How many active tasks an app has, by kind. Inactive tasks and those that are unreachable and no longer
 /// wanted are not counted, since they can neither be ended nor relied on.
@@ -159,26 +160,20 @@ impl AppEntry {
 impl State {
     /// Returns what one task of `app` requires of an agent.
     pub fn requirements_of(&self, app: &App) -> Requirements {
-        let mut requirements = self.requirements_of_any_protocol(app);
+        let mut requirements = self.requirements_on_any_machine(app);
         if !app.shared_volumes.is_empty() {
             self.require_shared_volumes(app, &mut requirements);
         }
-        // Agents of earlier versions refuse persistent volumes, and start tasks without their secrets. A cluster without
-        // secrets has none to give.
-        let gets_secrets = !app.secrets.is_empty() && !self.access.secrets.is_empty();
-        let needs_newer = self.claims_volumes(app) || gets_secrets;
-        if needs_newer { requirements.for_newer_agents() } else { requirements }
+        requirements
     }
 
-    /// Like [`Self::requirements_of`], whether or not the agent knows persistent volumes and secrets, and wherever shared
-    /// volumes are.
-    pub(super) fn requirements_of_any_protocol(&self, app: &App) -> Requirements {
+    /// Like [`Self::requirements_of`], wherever shared volumes are.
+    pub(super) fn requirements_on_any_machine(&self, app: &App) -> Requirements {
         let mut requirements = Requirements::of(app);
         if !app.shared_volumes.is_empty() {
             self.untie_from_machine(app, &mut requirements);
         }
-        if !self.feature_level().since_0_3() {
-            // Masters of 0.2 see a port for TCP and UDP twice, and only count GPUs.
+        if self.follows(OldRule::CountedPortsAndDevices) {
             requirements.ports.forbid_shared_ports();
             requirements.devices = DeviceRequirements::default();
         }
@@ -216,7 +211,7 @@ impl State {
     }
 
     /// Returns the apps that restart together with this one, itself included; none without `restartTogether`.
-    pub fn restart_peers(&self, app: &App) -> Vec<&Arc<AppEntry>> {
+    pub(crate) fn restart_peers(&self, app: &App) -> Vec<&Arc<AppEntry>> {
         if !app.restart_together {
             return Vec::new();
         }
@@ -244,10 +239,7 @@ impl State {
 
     /// Returns what one instance of a run with roles requires of an agent.
     pub fn requirements_of_instance(&self, definition: &App) -> Requirements {
-        let requirements = self.requirements_of(definition).for_instance();
-        let requirements =
-            if definition.has_framework() { requirements.for_framework() } else { requirements };
-        if self.claims_volumes(definition) { requirements.for_job_volumes() } else { requirements }
+        self.requirements_of(definition).for_instance()
     }
 
     /// Returns the job, unless it does not exist.

@@ -42,6 +42,7 @@ pub fn info(cpus_milli: u64) -> AgentInfo {
     AgentInfo {
         key: None,
         architectures: Vec::new(),
+        recorded_protocol: 0,
         outside: Default::default(),
         hostname: "10.0.0.1".to_owned(),
         ip: IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)),
@@ -86,7 +87,8 @@ impl TestState {
     }
 
     /// Creates a cluster with this number of agents, and with apps whose deployment is complete.
-    pub fn with_settled(agents: usize, apps: Vec<App>) -> Self {
+    #[cfg(test)]
+    pub(crate) fn with_settled(agents: usize, apps: Vec<App>) -> Self {
         let mut test = Self::new(agents);
         test.settle(apps);
         test

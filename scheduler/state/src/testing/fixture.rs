@@ -66,6 +66,7 @@ pub fn info(name: &str, attributes: &str) -> AgentInfo {
     AgentInfo {
         key: None,
         architectures: Vec::new(),
+        recorded_protocol: 0,
         outside: Default::default(),
         hostname: name.to_owned(),
         ip: [127, 0, 0, 1].into(),

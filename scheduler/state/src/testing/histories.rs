@@ -126,15 +126,22 @@ impl TestState {
         pick(self.state.tasks.keys(), n).cloned().into_iter().collect()
     }
 
-    pub fn some_agent(&self, n: usize) -> AgentId {
+    pub(crate) fn some_agent(&self, n: usize) -> AgentId {
         pick(self.state.agents.keys(), n).cloned().unwrap_or_else(|| AgentId::new("nobody"))
     }
 
-    pub fn some_deployment(&self, n: usize) -> (DeploymentId, usize) {
+    pub(crate) fn some_deployment(&self, n: usize) -> (DeploymentId, usize) {
         pick(self.state.deployments.values(), n).map_or((deployment(1 << 99), 0), |d| (d.id, d.current_step))
     }
 
-    pub fn changed_app(&self, app: usize, instances: u32, command: u8, over: u8, depends: usize) -> App {
+    pub(crate) fn changed_app(
+        &self,
+        app: usize,
+        instances: u32,
+        command: u8,
+        over: u8,
+        depends: usize,
+    ) -> App {
         let depends: Vec<&str> = ["/a", "/c", "/g"].get(depends).copied().into_iter().collect();
         // Only the last of the three commands has checks.
         let checks = if command == 2 { json!([check()]) } else { json!([]) };
@@ -152,7 +159,7 @@ impl TestState {
         super::cluster::app(PATHS[app], fields)
     }
 
-    pub fn kill_and_scale(&mut self, task: usize) -> Option<Deploy> {
+    pub(crate) fn kill_and_scale(&mut self, task: usize) -> Option<Deploy> {
         let kill = self.some_task(task);
         let entry = self.state.app_of(kill.first()?)?.clone();
         let instances = entry.app.instances.saturating_sub(1);
@@ -226,7 +233,13 @@ impl TestState {
         })
     }
 
-    pub fn group_command(&mut self, group: usize, request: u8, variant: usize, force: bool) -> GroupCommand {
+    pub(crate) fn group_command(
+        &mut self,
+        group: usize,
+        request: u8,
+        variant: usize,
+        force: bool,
+    ) -> GroupCommand {
         let group = GroupId::parse(["/", "/g", "/g/h", "/a", "/e", "/g/x"][group % 6]).unwrap();
         let put: Vec<App> = (0..PATHS.len())
             .filter(|app| GroupId::of_app(&id(PATHS[*app])) == group && variant & (1 << app) != 0)

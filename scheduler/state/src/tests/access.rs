@@ -23,6 +23,7 @@ fn requester(path: &str) -> Requester {
         request,
         wipes: false,
         overrides_protection: false,
+        codes_refusal: false,
     }
 }
 
@@ -251,9 +252,9 @@ fn a_repeated_apply_of_a_group_changes_nothing() {
         test.complete_all();
     }
     let again = test.apply_command("/shop/eu/web", "/shop");
-    assert_eq!(test.state.removed_by(&again).0, [id("/db/main")], "an administrator removes it");
+    assert_eq!(removed_by(&test, &again), [id("/db/main")], "an administrator removes it");
     let again = requested("/shop/eu", again);
-    assert!(test.state.removed_by(&again).0.is_empty() && test.state.is_unchanged_by(&again));
+    assert!(removed_by(&test, &again).is_empty() && test.state.is_unchanged_by(&again));
 }
 
 /// A forced change would cancel a deployment that others need.
@@ -515,7 +516,7 @@ fn all_active_runs_count() {
     let refused = refused_fields(test.deploy(vec![app("/shop/web", json!({"instances": 1}))]));
     assert!(!refused.is_empty());
     let refusal = test.refused(start.clone()).to_string();
-    for part in ["4 tasks, and the limit is 3", "clusterctl policy set /shop", "when others have ended"] {
+    for part in ["4 tasks, and the limit is 3", "clusterctl policies set /shop", "when others have ended"] {
         assert!(refusal.contains(part), "{refusal}");
     }
     let run = test.state.runs.keys().next().unwrap().clone();
@@ -818,4 +819,10 @@ fn only_what_is_in_a_group_is_visible_in_it() {
             }
         }
     }
+}
+
+fn removed_by(test: &TestState, command: &Command) -> Vec<base::ids::AppId> {
+    let Command::Group(crate::GroupCommand::Deploy(change)) = command.change() else { panic!("{command:?}") };
+    let scope = command.requester().map_or_else(GroupId::root, |client| client.group.clone());
+    test.state.resolved_apps(change, &scope).unwrap().remove
 }

@@ -41,7 +41,7 @@ pub(super) fn use_shrinking_and_exclusion(test: &mut TestState) {
         test.run(Command::Deploy(crate::Deploy { force: true, ..change }));
     }
     let state = &test.state;
-    let is_noted = state.feature_level().since_0_6();
+    let is_noted = !state.follows(crate::past::OldRule::UncomparedBackups);
     assert_eq!(state.backups.as_ref().unwrap().record(&subject).shrunk.is_some(), is_noted);
     assert_eq!(state.shared_claim("/shop/cache").unwrap().copies.was_excluded, is_noted);
 }
@@ -135,7 +135,7 @@ fn backups_that_are_off_keep_their_last_success_and_begin_a_round_when_they_are_
         let settings = BackupSettings { repository: "r".into(), is_off, ..BackupSettings::default() };
         Command::Backup(BackupCommand::Enable(Box::new(settings)))
     };
-    assert_eq!(enable(true).feature_level(), crate::FeatureLevel::LEVEL_20);
+    assert_eq!(enable(true).feature_level(), crate::FeatureLevel::NEWEST);
     test.run(enable(true));
     finish(&mut test, Cluster, false);
     let record = test.state.backups.as_ref().unwrap().record(&Cluster);

@@ -2,14 +2,12 @@
 
 use base::ids::{GroupId, Owner, RunId};
 use spec::policy::Policy;
-use spec::quota::Quota;
 use spec::task::fault::TaskFault;
 
 use super::pods::register_agent;
 use super::*;
 use crate::limits::EVICTIONS_KEPT_MAX;
-use crate::testing::fixture::{job, pod};
-use crate::testing::master_fixture;
+use crate::testing::fixture::job;
 
 impl TestState {
     /// Creates an app with this priority whose tasks wait for places.
@@ -73,7 +71,7 @@ fn a_run_has_the_current_priority_of_its_job() {
 fn a_policy_refuses_a_higher_priority_and_leaves_those_that_it_finds() {
     let is_refused = |outcome: Outcome| match outcome {
         Outcome::Refused(RefusalReason::Invalid(found)) => {
-            assert!(found.list[0].message.contains("policy set /shop --max-priority"), "{found:?}");
+            assert!(found.list[0].message.contains("policies set /shop --max-priority"), "{found:?}");
             found.list[0].path.ends_with("/priority")
         }
         Outcome::Deployed { .. } | Outcome::Done => false,
@@ -268,50 +266,4 @@ fn an_agent_of_0_3_gets_no_best_effort_run() {
         "{:?}",
         test.events
     );
-}
-
-#[test]
-fn masters_of_0_3_are_not_sent_priorities_quotas_or_evictions() {
-    let mut test = TestState::new(0);
-    let (plain, urgent) =
-        (job("report", json!({}), json!({})), job("report", json!({"priority": 1}), json!({})));
-    let update = JobCommand::Update { job: urgent.clone(), keeps_schedules: false };
-    let by = Requester {
-        name: "ann".into(),
-        group: GroupId::root(),
-        address: None,
-        request: String::new(),
-        wipes: false,
-        overrides_protection: false,
-    };
-    for command in [
-        Command::Deploy(test.change(vec![app("/web", json!({"priority": -1}))])),
-        Command::Job(JobCommand::Create { job: urgent }),
-        Command::Job(JobCommand::Create { job: job("spare", json!({}), json!({"bestEffort": true})) }),
-        Command::ChangeJob { expected: plain, change: update },
-        Command::Access(AccessCommand::SetQuota { group: GroupId::root(), quota: Some(Quota::default()) }),
-        with_max_priority(0).requested_by(by),
-        Command::Evict { tasks: Vec::new(), by: id("/web").into(), cause: EvictionCause::Priority },
-        Command::Deploy(test.change(vec![pod("/pod", json!({"priority": 1}))])),
-    ] {
-        assert_eq!(command.feature_level(), FeatureLevel::LEVEL_16, "{command:?}");
-        let entry = CommandEntry { at: Timestamp::default(), seed: 1, commands: vec![command] };
-        assert_eq!(CommandEntry::decode(&entry.encode(FeatureLevel::LEVEL_16)).unwrap(), entry);
-    }
-}
-
-#[test]
-fn waiting_times_are_not_kept_while_a_master_is_of_0_3() {
-    let mut test = TestState::with_jobs([job("report", json!({}), json!({}))]);
-    test.add_master(Some(&MasterInfo::own_version()));
-    let [first, second] = [(); 2].map(|()| test.start("report"));
-    test.advance(2_000);
-    test.place_run(&first);
-    let QueueCounters { run_waits, run_wait_millis, .. } = test.state.queue_counters;
-    assert_eq!((&run_waits[..3], run_wait_millis), (&[0, 1, 0][..], 2_000));
-    let id = *test.state.masters.keys().next().unwrap();
-    let info = MasterInfo { version: "0.3.0+level.15".to_owned(), ..master_fixture::info("m1") };
-    test.run(Command::SetMaster { id, info });
-    test.place_run(&second);
-    assert_eq!(test.state.queue_counters, QueueCounters::default());
 }

@@ -134,20 +134,6 @@ fn processes_that_are_killed_for_memory_are_counted_while_the_task_runs_on() {
 }
 
 #[test]
-fn masters_of_earlier_levels_get_no_counts_of_memory_kills() {
-    let test = with_web();
-    let task = "web.instance-11111111-2222-3333-4444-555555555550._app.1".parse().unwrap();
-    let report = TaskReport { memory_kills: 2, ..test.task_report(&task, 1, TaskState::Running) };
-    let command =
-        |report| Command::Report { agent: AgentId::new("a"), complete: false, reports: vec![report] };
-    let entry = |report| CommandEntry { at: test.state.now, seed: 0, commands: vec![command(report)] };
-    let read = |level| CommandEntry::decode(&entry(report.clone()).encode(level)).unwrap();
-    assert_eq!(read(FeatureLevel::LEVEL_15), entry(report.clone()));
-    let without = TaskReport { memory_kills: 0, ..report.clone() };
-    assert_eq!(read(FeatureLevel::STORED_APPS), entry(without));
-}
-
-#[test]
 fn a_task_that_did_not_start_in_time_leaves_its_progress() {
     let mut test = with_web();
     let task = test.place("/web", 0, &[31_000]).remove(0);
@@ -185,24 +171,6 @@ fn older_masters_keep_the_failure_that_marathon_shows() {
     let tasks: Vec<_> = test.entry("/web").failures.iter().map(|failure| failure.task.clone()).collect();
     assert_eq!(tasks, [last]);
     assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
-}
-
-#[test]
-fn how_a_task_exited_is_written_for_masters_that_read_it() {
-    let mut test = with_web();
-    let task = test.place("/web", 0, &[31_000]).remove(0);
-    let report = |exit| TaskReport { exit, ..test.task_report(&task, 1, TaskState::Failed) };
-    let batch = |exit| {
-        let reports = vec![report(None), report(exit)];
-        let command = Command::Report { agent: test.agent(0), complete: false, reports };
-        CommandEntry { at: Timestamp::from_millis(test.at), seed: 1, commands: vec![command] }
-    };
-    let (with, without) = (batch(memory()), batch(None));
-    let levels = [FeatureLevel::STORED_APPS, FeatureLevel::LEVEL_15];
-    assert_eq!(levels.map(|level| with.encode(level)[0]), [1, 15]);
-    assert_eq!(levels.map(|level| without.encode(level)[0]), [1, 15]);
-    let read = levels.map(|level| CommandEntry::decode(&with.encode(level)));
-    assert_eq!(read, [Ok(without), Ok(with)]);
 }
 
 #[test]

@@ -15,6 +15,11 @@ pub(super) fn fixture(name: &str, content: impl FnOnce() -> Vec<u8>) -> Vec<u8> 
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}: WRITE_FIXTURES=1 writes it", path.display()))
 }
 
+/// Returns a fixture in a format that is no longer written.
+fn recorded(name: &str) -> Vec<u8> {
+    fixture(name, || panic!("{name} is of an earlier release"))
+}
+
 /// Returns a batch with every kind of command and with values in all their fields.
 fn every_command() -> CommandEntry {
     let task = |n| TaskId {
@@ -107,14 +112,9 @@ fn every_report(task: &TaskId, at: Timestamp) -> Vec<TaskReport> {
 
 #[test]
 fn a_log_entry_of_format_1_is_read() {
-    let bytes = fixture("batch-v1.bin", || every_command().encode(FeatureLevel::SEVERAL_MASTERS));
+    let bytes = recorded("batch-v1.bin");
     assert_eq!(bytes[0], 1);
     assert_eq!(CommandEntry::decode(&bytes), Ok(every_command()));
-    assert_eq!(
-        every_command().encode(FeatureLevel::SEVERAL_MASTERS),
-        bytes,
-        "masters that read nothing else get the same"
-    );
 }
 
 /// Returns definitions in which every field has a value of its own: two, since some fields exclude each
@@ -163,29 +163,26 @@ fn a_log_entry_of_format_3_is_read() {
     let put = every_field().map(|app| PutApp { app: StoredApp(Arc::new(app)), expect: Expect::Absent });
     let mut batch = every_command();
     batch.commands.push(Command::Deploy(Deploy { put: put.into(), ..Deploy::new(deployment(10)) }));
-    let bytes = fixture("batch-v3.bin", || batch.encode(FeatureLevel::STORED_APPS));
+    let bytes = recorded("batch-v3.bin");
     assert_eq!(bytes[0], 3);
     assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(&batch));
-    assert_eq!(batch.encode(FeatureLevel::STORED_APPS), bytes, "tags and usual values stay what they are");
-    assert!(bytes.len() < batch.encode(FeatureLevel::SEVERAL_MASTERS).len() * 2 / 3);
 }
 
 /// Checks that the fixture with this name is read as these commands, and that they are written in the same way.
 fn check_entry_15(name: &str, batch: &CommandEntry) {
-    let bytes = fixture(&format!("batch-v15-{name}.bin"), || batch.encode(FeatureLevel::LEVEL_15));
+    let bytes = recorded(&format!("batch-v15-{name}.bin"));
     assert_eq!(bytes[0], 15);
     assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(batch));
-    assert_eq!(batch.encode(FeatureLevel::LEVEL_15), bytes, "tags and defaults stay what they are");
+    assert_eq!(batch.encode(FeatureLevel::NEWEST)[1..], bytes[1..], "tags and defaults stay what they are");
 }
 
-/// Checks that masters of 0.2 get none of these commands, and that the fixtures with this name are read.
+/// Checks that the fixtures with this name are read.
 pub(super) fn check_format_15(name: &str, commands: Vec<Command>, state: &State) {
-    assert!(commands.iter().all(|command| command.feature_level() == FeatureLevel::LEVEL_15));
     check_entry_15(name, &CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands });
     check_snapshot_15(name, state);
 }
 
-/// Checks that the fixture with this name is read as this state, and that it is written in the same way.
+/// Checks that the fixture with this name is read as this state.
 fn check_snapshot_15(name: &str, state: &State) {
     // The state was made at the newest level, and level 15 has no counts of waits and no history.
     let state = &State {
@@ -194,10 +191,7 @@ fn check_snapshot_15(name: &str, state: &State) {
         history: Default::default(),
         ..state.clone()
     };
-    let snapshot = || state.snapshot_in(FeatureLevel::LEVEL_15).next().expect("it is not empty");
-    let chunk = fixture(&format!("state-v15-{name}.snapshot"), snapshot);
-    assert_eq!(State::restore([&chunk]).as_ref(), Ok(state));
-    assert_eq!(snapshot(), chunk);
+    assert_eq!(State::restore([recorded(&format!("state-v15-{name}.snapshot"))]).as_ref(), Ok(state));
 }
 
 #[test]
@@ -231,8 +225,7 @@ fn releases_are_of_format_15() {
         Command::RetryDeployment { id: deployment(1) },
         Command::PromoteCanaries { app: id("/web") },
     ];
-    let newer = commands.iter().all(|command| command.feature_level() == FeatureLevel::LEVEL_15);
-    assert!(newer, "older masters do not read these");
+
     for (name, commands) in [("extensions", &commands[..1]), ("releases", &commands[1..])] {
         let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands: commands.to_vec() };
         check_entry_15(name, &batch);
@@ -246,8 +239,8 @@ fn delayed_kills_are_of_format_15() {
     let task = running.expect("a task runs").id.clone();
     let commands = vec![Command::DelayKill { tasks: vec![task.clone()] }];
     let batch = CommandEntry { at: state.now, seed: 1, commands };
-    let entry = batch.encode(FeatureLevel::LEVEL_15);
-    assert_eq!((entry[0], CommandEntry::decode(&entry).as_ref()), (15, Ok(&batch)));
+    let entry = batch.encode(FeatureLevel::OLDEST);
+    assert_eq!((entry[0], CommandEntry::decode(&entry).as_ref()), (19, Ok(&batch)));
     state.apply(state.index + 1, batch);
     assert!(state.tasks[&task].kill_delayed);
     assert_eq!(State::restore(state.snapshot().collect::<Vec<_>>()), Ok(state));
@@ -292,21 +285,10 @@ fn roles_of_agents_and_claims_of_volumes_are_of_format_15() {
 #[test]
 fn the_end_of_unconfirmed_tasks_is_of_format_15() {
     let kill = Command::KillTasks { tasks: Vec::new(), wipe: false, reason: KillReason::Unconfirmed };
-    assert_eq!(kill.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read it");
-    let group = base::ids::GroupId::root();
-    let by = Requester {
-        name: "ann".into(),
-        group,
-        address: None,
-        request: String::new(),
-        wipes: false,
-        overrides_protection: false,
-    };
-    let requested = Command::FromClient(Box::new(ClientCommand { by, command: kill.clone() }));
-    assert_eq!(requested.feature_level(), FeatureLevel::LEVEL_15, "nor if a client has asked for it");
+
     let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands: vec![kill] };
-    let entry = batch.encode(FeatureLevel::LEVEL_15);
-    assert_eq!(entry, [15, 9, 1, 1, 4, 0, 0, 11], "the numbers of commands and reasons stay what they are");
+    let entry = batch.encode(FeatureLevel::OLDEST);
+    assert_eq!(entry, [19, 9, 1, 1, 4, 0, 0, 11], "the numbers of commands and reasons stay what they are");
     assert_eq!(CommandEntry::decode(&entry).as_ref(), Ok(&batch));
 }
 
@@ -320,9 +302,8 @@ fn changes_of_jobs_that_must_not_have_changed_are_of_format_15() {
     let expected = crate::testing::fixture::job("nightly", json!({}), json!({}));
     let commands = changes.map(|change| Command::ChangeJob { expected: expected.clone(), change }).collect();
     let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands };
-    assert!(batch.commands.iter().all(|command| command.feature_level() == FeatureLevel::LEVEL_15));
-    let entry = batch.encode(FeatureLevel::LEVEL_15);
-    assert_eq!((entry[0], entry[4]), (15, 30), "the number of the command stays what it is");
+    let entry = batch.encode(FeatureLevel::OLDEST);
+    assert_eq!((entry[0], entry[4]), (19, 30), "the number of the command stays what it is");
     assert_eq!(CommandEntry::decode(&entry), Ok(batch));
 }
 
@@ -348,12 +329,10 @@ fn tasks_that_end_without_a_leader_are_of_format_15() {
         Command::Group(GroupCommand::Deploy(Box::new(of_group))),
         Command::Job(JobCommand::Create { job }),
     ];
-    for command in &commands {
-        assert_eq!(command.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read {command:?}");
-    }
+
     let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands };
-    let entry = batch.encode(FeatureLevel::LEVEL_15);
-    assert_eq!((entry[0], CommandEntry::decode(&entry)), (15, Ok(batch)));
+    let entry = batch.encode(FeatureLevel::OLDEST);
+    assert_eq!((entry[0], CommandEntry::decode(&entry)), (19, Ok(batch)));
 }
 
 #[test]
@@ -361,11 +340,10 @@ fn releases_that_cannot_start_are_of_format_15() {
     let (app, at) = (id("/web"), Timestamp::from_millis(9));
     let agent = AgentId::new("x");
     let failure = Command::FailRelease { app, version: at, agent, message: "no such image".to_owned() };
-    assert_eq!(failure.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read it");
     let batch = CommandEntry { at, seed: 1, commands: vec![failure] };
-    let entry = batch.encode(FeatureLevel::LEVEL_15);
+    let entry = batch.encode(FeatureLevel::OLDEST);
     assert_eq!(
-        entry, b"\x0f\x09\x01\x01\x1f\x04/web\x09\x01x\x0dno such image",
+        entry, b"\x13\x09\x01\x01\x1f\x04/web\x09\x01x\x0dno such image",
         "the format stays what it is"
     );
     assert_eq!(CommandEntry::decode(&entry), Ok(batch));
@@ -377,10 +355,9 @@ fn policies_that_list_networks_are_of_format_15() {
     let policy = spec::policy::Policy { networks, ..Default::default() };
     let (group, policy) = (base::ids::GroupId::root(), Some(GroupPolicy { policy, ..Default::default() }));
     let change = Command::Access(AccessCommand::SetPolicy { group, policy });
-    assert_eq!(change.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read it");
     let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands: vec![change] };
-    let entry = batch.encode(FeatureLevel::LEVEL_15);
-    assert_eq!(entry[0], 15);
+    let entry = batch.encode(FeatureLevel::OLDEST);
+    assert_eq!(entry[0], 19);
     assert!(entry.ends_with(b"\x08\x01\x01\x07backend"), "the format stays what it is: {entry:?}");
     assert_eq!(CommandEntry::decode(&entry), Ok(batch));
 }
@@ -392,46 +369,12 @@ fn a_field_that_is_not_known_is_refused() {
     let (app, agent) = (id("/a"), AgentId::new("x"));
     let placement = Placement { app, version: at, agent, host_ports: vec![9], devices: Vec::new() };
     let batch = CommandEntry { at, seed: 0, commands: vec![Command::Place(vec![placement])] };
-    let mut bytes = batch.encode(FeatureLevel::LEVEL_15);
+    let mut bytes = batch.encode(FeatureLevel::OLDEST);
     // The last field: tag, length, value.
     let last = bytes.len() - 3;
     assert_eq!(bytes[last..], [4, 1, 9]);
     bytes[last] = 99;
     assert!(matches!(CommandEntry::decode(&bytes), Err(CommandEntryError::Damaged(_))));
-}
-
-#[test]
-fn an_entry_has_a_format_that_all_masters_read() {
-    let info = crate::testing::master_fixture::info("m2");
-    let of_masters = Command::AddMaster { info, ticket: Uuid::nil() };
-    let Command::Deploy(deploy) = every_command().commands.swap_remove(1) else {
-        panic!("the second of them deploys")
-    };
-    let removal = Command::Deploy(Deploy { put: Vec::new(), ..deploy.clone() });
-    let definition = Command::Deploy(deploy);
-    let placement = Command::Place(Vec::new());
-    for (commands, formats) in [
-        (vec![], [1, 1]),
-        (vec![removal.clone()], [1, 1]),
-        (vec![definition.clone(), removal.clone()], [1, 3]),
-        (vec![definition.clone(), of_masters.clone()], [2, 3]),
-        (vec![of_masters.clone(), removal], [2, 2]),
-        (vec![placement.clone()], [1, 1]),
-        (vec![of_masters, placement, definition.clone()], [2, 3]),
-    ] {
-        let batch = CommandEntry { at: Timestamp::default(), seed: 0, commands };
-        let levels = [FeatureLevel::SEVERAL_MASTERS, FeatureLevel::STORED_APPS];
-        assert_eq!(levels.map(|level| batch.encode(level)[0]), formats, "{batch:?}");
-    }
-    // Masters of earlier levels would apply the same commands by other rules.
-    let batch = CommandEntry { at: Timestamp::default(), seed: 0, commands: Vec::new() };
-    assert_eq!(batch.encode(FeatureLevel::LEVEL_15)[0], 15);
-    // Commands that were rolled back do not affect the format.
-    let mut encoded = EncodedCommands::new(FeatureLevel::STORED_APPS);
-    let before = encoded.savepoint();
-    encoded.push(&definition);
-    encoded.roll_back_to(before);
-    assert_eq!(encoded.to_log_entry(Timestamp::default(), 0)[0], 1);
 }
 
 /// Returns a state of a cluster that has a master of that version.
@@ -448,10 +391,10 @@ fn snapshots_of_formats_2_3_and_15_are_read() {
         ("0.3.0+level.15", "state-v15-releases.snapshot", 15),
     ] {
         let state = of_version(version);
-        let chunk = fixture(name, || state.snapshot().next().expect("it is not empty"));
+        let chunk = recorded(name);
         assert_eq!(chunk[4..6], [format, 0], "what all masters read");
         assert_eq!(State::restore([&chunk]).as_ref(), Ok(&state));
-        assert_eq!(state.snapshot().next().unwrap(), chunk);
+
         let in_json = chunk.windows(5).any(|bytes| bytes == br#"{"id""#);
         assert_eq!(in_json, format == 2);
     }
@@ -459,7 +402,7 @@ fn snapshots_of_formats_2_3_and_15_are_read() {
 
 #[test]
 fn a_snapshot_of_format_1_is_read() {
-    let chunk = fixture("state-v1.snapshot", || full().snapshot().next().expect("it is not empty"));
+    let chunk = recorded("state-v1.snapshot");
     assert_eq!(&chunk[..6], b"GSNP\x01\x00");
     let state = State::restore(&[chunk]).unwrap();
     assert_eq!(broken_invariants(&state), [""; 0]);
@@ -484,20 +427,13 @@ fn a_snapshot_of_format_1_is_read() {
 }
 
 #[test]
-fn entries_snapshots_and_masters_of_development_builds_are_refused() {
-    let says_what_to_do =
-        |error: &dyn ToString| error.to_string().contains("upgrade all masters to 0.3.0 first");
+fn entries_and_snapshots_of_development_builds_are_refused() {
+    let says_what_to_do = |error: &dyn ToString| error.to_string().contains("make a backup with 0.3.0");
     for level in 4..15 {
-        let mut entry = every_command().encode(FeatureLevel::LEVEL_15);
+        let mut entry = every_command().encode(FeatureLevel::OLDEST);
         let mut chunk = full().snapshot().next().expect("it is not empty");
         (entry[0], chunk[4]) = (level, level);
         assert!(says_what_to_do(&CommandEntry::decode(&entry).unwrap_err()));
         assert!(says_what_to_do(&State::restore([chunk]).unwrap_err()));
-        // Beside a master of 0.2.0 such a build has written that one's format.
-        let mut state = of_version("0.2.0");
-        let mut master = crate::testing::master_fixture::entry(3, "m3");
-        master.info.version = format!("0.3.0+level.{level}");
-        state.masters.insert(master.id, master.into());
-        assert!(says_what_to_do(&State::restore(state.snapshot()).unwrap_err()));
     }
 }

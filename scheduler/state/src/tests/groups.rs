@@ -217,6 +217,7 @@ fn a_token_reverts_no_change_of_other_groups() {
             request: String::new(),
             wipes: false,
             overrides_protection: false,
+            codes_refusal: false,
         };
         let command = Command::RevertDeployment { id: running, deployment: deployment(50) };
         let outcome = test.run(Command::FromClient(Box::new(ClientCommand { by, command })));
@@ -300,30 +301,6 @@ fn events_name_the_group_of_a_single_app_or_the_one_around_the_address() {
     assert_eq!(named(&test).as_deref(), Some("/"));
     test.request(vec![], GroupRequest::Put(vec![whole("/at/this/new")]));
     assert_eq!(named(&test).as_deref(), Some("/at"));
-}
-
-/// Older masters know no groups, and derive them from the ids of apps when they are upgraded.
-#[test]
-fn older_masters_have_the_groups_that_the_ids_of_apps_imply() {
-    let info = |version: &str| MasterInfo {
-        version: version.to_owned(),
-        ..crate::testing::master_fixture::info("m")
-    };
-    let mut test = TestState::new(0);
-    test.accept(vec![small("/g/x")], GroupRequest::Put(vec![depending("/g", &["/z"]), whole("/empty")]));
-    let master = base::ids::MasterId(1);
-    test.run(Command::SetMaster { id: master, info: info("0.2.0") });
-    assert_eq!(test.tree().0, ["/g"]);
-    assert_eq!(broken_invariants(&test.state), [""; 0]);
-    test.settle(vec![small("/g/h/y")]);
-    let remove = Deploy { remove: vec![id("/g/x"), id("/g/h/y")], ..test.change(vec![small("/i/z")]) };
-    test.run(Command::Deploy(remove));
-    assert_eq!(test.tree().0, ["/i"]);
-    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
-    test.run(Command::SetMaster { id: master, info: info(&MasterInfo::own_version()) });
-    test.complete_all();
-    test.accept(vec![], GroupRequest::Remove { group: group("/i") });
-    assert_eq!(test.tree().0, [""; 0]);
 }
 
 #[test]

@@ -96,12 +96,7 @@ pub(super) fn check_replicas(
 ) -> Result<(), TestCaseError> {
     let (mut replica, mut late) = (start, None);
     for (n, batch) in batches.iter().enumerate() {
-        let levels = [
-            FeatureLevel::SEVERAL_MASTERS,
-            FeatureLevel::STORED_APPS,
-            FeatureLevel::LEVEL_15,
-            FeatureLevel::NEWEST,
-        ];
+        let levels = [FeatureLevel::OLDEST, FeatureLevel::NEWEST];
         let read = CommandEntry::decode(&batch.encode(levels[n % levels.len()])).unwrap();
         prop_assert_eq!(&read, batch);
         let expected = replica.apply(replica.index + 1, read);

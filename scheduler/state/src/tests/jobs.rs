@@ -406,18 +406,6 @@ fn a_job_that_was_created_anew_follows_when_the_last_run_of_the_old_one_has_ende
     assert_eq!(broken_invariants(&test.state), [""; 0]);
 }
 
-#[test]
-fn agents_that_do_not_know_runs_get_none() {
-    let mut test = TestState::with_jobs([job("a", json!({}), json!({}))]);
-    test.run(Command::RegisterAgent { id: Some(test.agent(0)), info: info(10_000) });
-    let run = test.start("a");
-    let placement =
-        RunPlacement { run: run.clone(), agent: test.agent(0), host_ports: vec![], devices: vec![] };
-    test.run_job(JobCommand::Place(vec![placement]));
-    assert_eq!(test.events, [dropped(&run, Some(Reason::UnfulfilledConstraint))]);
-    assert_eq!(test.state.runs[&run].info.attempts_count, 0);
-}
-
 fn dropped(run: &RunId, reason: Option<Reason>) -> Event {
     Event::PlacementDropped { owner: run.clone().into(), reason }
 }

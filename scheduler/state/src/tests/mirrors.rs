@@ -72,7 +72,7 @@ pub(super) fn use_mirrors(test: &mut TestState) {
 
 /// Gives a group a mirror for its later volumes, and rolls back the release that has asked for one.
 pub(super) fn use_lasting_protection(test: &mut TestState) {
-    let on = test.state.agents.values().find(|agent| agent.supports_mirrors()).unwrap().id.clone();
+    let on = test.state.agents.values().find(|agent| agent.info.protocol() >= 10).unwrap().id.clone();
     let mut run = |volume: &str, step| {
         let key = test
             .state

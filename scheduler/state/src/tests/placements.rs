@@ -38,32 +38,6 @@ fn outdated_placements_are_dropped_with_a_reason() {
     assert_eq!(test.tasks("/web").len(), 1, "no more than instances");
 }
 
-/// The version of an agent may have changed since the plan.
-#[test]
-fn tasks_with_volumes_or_secrets_get_no_place_on_older_agents() {
-    let secret = json!({"s": {"source": "key"}});
-    for (agent, is_placed) in [("0.3.0", true), ("0.3.0+protocol.6", false), ("0.2.0", false)] {
-        let mut test = TestState::new(0);
-        let info = AgentInfo { version: agent.to_owned(), ..info_with_disk() };
-        test.run(Command::RegisterAgent { id: None, info });
-        let record = SecretRecord { sealed: vec![7], changed_at: Timestamp::default(), ..Default::default() };
-        test.state.access.secrets.insert("key".into(), Arc::new(record));
-        test.settle(vec![resident(json!({})), app("/web", json!({ "secrets": secret }))]);
-        for (path, port) in [("/db", 31_000), ("/web", 31_001)] {
-            let count = test.place(path, 0, &[port]).len();
-            assert_eq!(count, usize::from(is_placed), "{path} {agent}: {:?}", test.events);
-        }
-        let fields = json!({"secrets": secret, "env": {"KEY": {"secret": "s"}}});
-        let job = crate::testing::fixture::job("nightly", json!({}), fields);
-        assert_eq!(test.run_job(JobCommand::Create { job }), Outcome::Done);
-        let (run, agent) = (test.start("nightly"), test.agent(0));
-        let placement = RunPlacement { run: run.clone(), agent, host_ports: vec![], devices: vec![] };
-        test.run_job(JobCommand::Place(vec![placement]));
-        let count = test.state.tasks_of_run(&run).count();
-        assert_eq!(count, usize::from(is_placed), "run: {:?}", test.events);
-    }
-}
-
 #[test]
 fn nothing_is_placed_for_a_removed_app() {
     let (mut test, _) = TestState::with_running(app("/web", json!({"instances": 2})));

@@ -5,7 +5,7 @@ use spec::app::group::GroupDefinition;
 use spec::wire::ContainerReport;
 
 use super::*;
-use crate::testing::fixture::{job, pod};
+use crate::testing::fixture::pod;
 
 /// Reports a task of [`pod`] with these states of its containers.
 pub(super) fn report_containers(test: &mut TestState, task: &TaskId, state: TaskState, states: &[TaskState]) {
@@ -102,28 +102,4 @@ fn nothing_waits_for_a_pod_and_its_deployment_knows_it_after_its_removal() {
     let removal = Deploy { force: true, remove: vec![id("/shop/pod")], ..test.change(Vec::new()) };
     test.run(Command::Deploy(removal));
     assert!(test.state.deployment_of(&id("/shop/pod")).unwrap().is_pod(&id("/shop/pod")));
-}
-
-#[test]
-fn masters_of_0_3_are_not_sent_pods_sidecars_or_apps_on_every_agent() {
-    let mut test = TestState::new(0);
-    let sidecar =
-        json!({"name": "log", "exec": {"command": {"shell": "tail"}}, "resources": {"cpus": 0.1, "mem": 32}});
-    let with_sidecar = job("report", json!({}), json!({"sidecars": [sidecar]}));
-    let update = JobCommand::Update { job: with_sidecar.clone(), keeps_schedules: false };
-    for command in [
-        Command::Deploy(test.change(vec![pod("/pod", json!({}))])),
-        Command::Deploy(test.change(vec![app("/node", json!({"perAgent": true}))])),
-        Command::Job(JobCommand::Create { job: with_sidecar }),
-        Command::ChangeJob { expected: job("report", json!({}), json!({})), change: update },
-    ] {
-        assert_eq!(command.feature_level(), FeatureLevel::LEVEL_16, "{command:?}");
-    }
-}
-
-#[test]
-fn masters_of_0_4_are_not_sent_pods_with_sidecars() {
-    let with_sidecar = pod("/pod", json!({"sidecars": [{"name": "upload", "image": {"id": "up"}}]}));
-    let command = Command::Deploy(TestState::new(0).change(vec![with_sidecar]));
-    assert_eq!(command.feature_level(), FeatureLevel::LEVEL_17);
 }

@@ -66,8 +66,6 @@ fn the_maxima_of_all_groups_around_a_run_apply() {
     let [first, second] = [(); 2].map(|()| test.start("shop.eu.report"));
     test.place_run(&first);
     let owner = Owner::from(second.clone());
-    let room = test.state.room_under_maximum(&owner);
-    assert_eq!((room.cpus_milli, room.mem_mib), (500, 68));
     let needed = Resources { cpus_milli: 1_000, ..Resources::default() };
     assert_eq!(test.state.group_at_maximum(&owner, &needed), Some(&group("/shop")));
     let placement = RunPlacement { run: second, agent: test.agent(0), host_ports: vec![], devices: vec![] };

@@ -55,7 +55,7 @@ pub(super) fn use_rules(test: &mut TestState) {
 #[test]
 fn restricting_labels_give_routes_only_while_no_master_is_of_0_4() {
     let mut test = TestState::new(0);
-    test.add_master(Some(&MasterInfo::own_version()));
+    test.add_master(Some("0.4.0+level.16"));
     test.deploy(vec![labelled("/web", &[("HAPROXY_0_BACKEND_NETWORK_ALLOWED_ACL", "::1")])]);
     let master = *test.state.masters.keys().next().unwrap();
     for (version, expected) in [("0.4.0+level.16", None), ("0.5.0+level.17", Some("/web"))] {
@@ -168,7 +168,7 @@ fn the_policy_decides_which_ports_a_group_takes() {
     test.run(allow_ports("/a", "5000-5001"));
     let db = |path: &str, port: u16| routed(path, json!([{"tcpPort": port}]));
     assert!(
-        refusal(test.deploy(vec![db("/a/db", 6000)])).unwrap().contains("policy set /a --route-port 6000")
+        refusal(test.deploy(vec![db("/a/db", 6000)])).unwrap().contains("policies set /a --route-port 6000")
     );
     test.settle(vec![db("/a/db", 5001), labelled("/a/web", &[("HAPROXY_0_PORT", "6000")])]);
     assert_eq!(obstacles(&test.state, "/a/web"), [None, Some(RouteObstacle::PortNotAllowed)]);
@@ -327,7 +327,7 @@ fn the_table_has_the_options_of_a_route_and_redirects_only_to_a_trusted_certific
 }
 
 #[test]
-fn labels_with_a_password_redirect_to_a_trusted_certificate() {
+fn labels_with_a_password_redirect_to_https_with_any_certificate() {
     let mut test = TestState::new(0);
     test.add_master(Some(&MasterInfo::own_version()));
     let labels = json!({
@@ -338,7 +338,7 @@ fn labels_with_a_password_redirect_to_a_trusted_certificate() {
     test.deploy(vec![app("/web", json!({"labels": labels}))]);
     for is_trusted in [false, true] {
         let routes = test.state.routing_table(RoutingScope::Declared, &|_| is_trusted).routes;
-        assert_eq!(routes[0].redirect_to_https, is_trusted);
+        assert!(routes[0].redirect_to_https);
     }
 }
 
@@ -355,23 +355,6 @@ fn a_cluster_for_development_serves_each_app_with_a_port_at_localhost() {
     assert_eq!(hosts, ["pod.localhost", "web.shop.localhost"]);
     assert!(routes.iter().all(|route| !route.redirect_to_https));
     assert_eq!(table(&state), RoutingTable::default());
-}
-
-#[test]
-fn masters_of_0_3_get_neither_routes_nor_the_times_of_claims() {
-    let mut test = TestState::new(0);
-    test.add_master(Some(&MasterInfo::own_version()));
-    for command in [Command::Deploy(test.change(vec![at_host("/web", "/")])), allow_ports("/a", "*")] {
-        assert_eq!(command.feature_level(), FeatureLevel::LEVEL_16, "{command:?}");
-    }
-    test.settle(vec![labelled("/a/web", &[])]);
-    let master = *test.state.masters.keys().next().unwrap();
-    let info =
-        MasterInfo { version: "0.3.0+level.15".to_owned(), ..crate::testing::master_fixture::info("m1") };
-    test.run(Command::SetMaster { id: master, info });
-    test.settle(vec![labelled("/b/web", &[])]);
-    assert_eq!(State::restore(test.state.snapshot()).as_ref(), Ok(&test.state));
-    assert_eq!(target(&test.state, "/").as_deref(), Some("/a/web"));
 }
 
 #[test]

@@ -45,6 +45,7 @@ impl Lab {
             request: String::new(),
             wipes: false,
             overrides_protection: false,
+            codes_refusal: false,
         };
         self.test.advance(1_000);
         match self.test.run(Command::Job(command).requested_by(by)) {
@@ -93,7 +94,7 @@ impl Lab {
         let request = RunRequest {
             resumes: Some(CheckpointChoice::Latest),
             resumed_run: run.cloned(),
-            prefers_own_runs: true,
+            belongs_to_client: true,
             ..RunRequest::of(job_id("train"))
         };
         let run = self.by(name, request.into())?.unwrap();
@@ -221,7 +222,7 @@ fn failed_indexes_are_those_of_ones_own_run_and_not_of_a_revoked_token() {
     let definition = Some(job("train", array("0-1"), json!({"cmd": "bob"})));
     let rerun = RunRequest {
         only_failed: true,
-        prefers_own_runs: true,
+        belongs_to_client: true,
         definition,
         ..RunRequest::of(job_id("train"))
     };

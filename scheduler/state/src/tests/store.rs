@@ -137,12 +137,8 @@ fn a_name_means_the_image_of_the_closest_group_unless_a_policy_lists_images() {
 }
 
 #[test]
-fn trees_of_one_top_level_group_prefer_the_same_agents_and_none_of_an_older_release() {
-    let mut test = with_agents(5);
-    test.run(Command::RegisterAgent {
-        id: None,
-        info: AgentInfo { version: "0.3.0".to_owned(), ..info(1000) },
-    });
+fn trees_of_one_top_level_group_prefer_the_same_agents() {
+    let test = with_agents(5);
     let first = candidates(&test, &key("/shop", 1));
     assert_eq!(first.len(), 5);
     assert_eq!(candidates(&test, &key("/shop/prod", 2)), first);
@@ -233,6 +229,7 @@ fn a_group_neither_uses_nor_sees_nor_changes_the_trees_of_another() {
         request: String::new(),
         wipes: false,
         overrides_protection: false,
+        codes_refusal: false,
     };
     for command in
         [tag_image(&lab), StoreCommand::RemoveImage { tag: tag(&shop) }, StoreCommand::Doubt { key: lab }]

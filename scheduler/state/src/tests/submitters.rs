@@ -7,7 +7,6 @@ use spec::wire::TaskState;
 use crate::limits::USAGE_ACCOUNTS_MAX;
 use crate::testing::cluster::{TestState, app};
 use crate::testing::fixture::job;
-use crate::testing::master_fixture;
 use crate::testing::runs::job_id;
 use crate::*;
 
@@ -19,6 +18,7 @@ fn run_as(test: &mut TestState, name: &str, command: JobCommand) -> Submitter {
         request: String::new(),
         wipes: false,
         overrides_protection: false,
+        codes_refusal: false,
     };
     match test.run(Command::Job(command).requested_by(by)) {
         Outcome::RunStarted { id } => test.state.runs[&id].info.submitter.clone(),
@@ -27,7 +27,7 @@ fn run_as(test: &mut TestState, name: &str, command: JobCommand) -> Submitter {
 }
 
 #[test]
-fn a_scheduled_run_belongs_to_whoever_saved_the_job_until_a_master_is_of_0_4() {
+fn a_scheduled_run_belongs_to_whoever_saved_the_job() {
     let mut test = TestState::with_jobs([]);
     test.add_master(Some(&MasterInfo::own_version()));
     let job = job("report", json!({"schedules": [{"id": "s", "cron": "* * * * *"}]}), json!({}));
@@ -37,12 +37,6 @@ fn a_scheduled_run_belongs_to_whoever_saved_the_job_until_a_master_is_of_0_4() {
     let start = |planned_for| JobCommand::Start { job: job_id("report"), planned_for };
     assert_eq!(&*run_as(&mut test, "bob", start(Some(due))).name, "ann");
     assert_eq!(&*run_as(&mut test, "bob", start(None)).name, "bob");
-
-    let id = *test.state.masters.keys().next().unwrap();
-    let info = MasterInfo { version: "0.4.0+level.16".to_owned(), ..master_fixture::info("m1") };
-    test.run(Command::SetMaster { id, info });
-    run_as(&mut test, "bob", start(None));
-    assert!(test.state.runs.values().all(|run| run.info.submitter == Submitter::default()));
 }
 
 #[test]

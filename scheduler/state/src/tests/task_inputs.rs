@@ -129,18 +129,6 @@ fn an_image_that_has_never_worked_is_not_kept() {
 }
 
 #[test]
-fn no_image_is_pinned_while_a_master_is_of_the_release_before() {
-    let mut test = cluster();
-    test.add_master(Some("0.3.0+level.15"));
-    test.settle(vec![shop(json!({}))]);
-    let task = place(&mut test);
-    report_image(&mut test, &task, "good", None);
-    assert_eq!(pinned(&test), None);
-    let written = test.log.last().expect("the report").encode(FeatureLevel::LEVEL_15);
-    assert!(!written.windows(4).any(|bytes| bytes == b"good"), "that master would not read it");
-}
-
-#[test]
 fn each_run_of_a_job_pins_its_own_image() {
     let mut test = cluster();
     let run = json!({"docker": {"image": "report:latest"}, "restart": {"policy": "ON_FAILURE"}});

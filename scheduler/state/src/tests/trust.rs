@@ -142,33 +142,6 @@ fn a_master_keeps_its_key_until_it_is_removed() {
 }
 
 #[test]
-fn an_old_program_of_a_master_does_not_remove_the_ca() {
-    let mut test = TestState::new(0);
-    let of_version = |version: &str| MasterInfo {
-        version: version.to_owned(),
-        ..crate::testing::master_fixture::info("m1")
-    };
-    test.run(Command::SetMaster { id: MasterId(1), info: of_version("0.3.0+level.15") });
-    test.run(set_authority(CA, None));
-    let before = test.state.trust.clone();
-    test.run(Command::SetMaster { id: MasterId(1), info: of_version("0.2.0") });
-    assert_eq!((&test.state.trust, test.state.feature_level()), (&before, FeatureLevel::LEVEL_15));
-}
-
-/// The first master may announce itself after the CA was created.
-#[test]
-fn masters_of_an_earlier_release_have_no_ca_and_no_policies() {
-    let mut test = TestState::new(0);
-    test.run(set_authority(CA, None));
-    test.state.access = Access::strict();
-    let version = "0.2.0".to_owned();
-    let info = MasterInfo { version, ..crate::testing::master_fixture::info("m1") };
-    test.run(Command::SetMaster { id: MasterId(1), info });
-    assert_eq!((&test.state.trust, &test.state.access), (&Arc::default(), &Access::default()));
-    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
-}
-
-#[test]
 fn a_revoked_agent_cannot_register_again() {
     let mut test = TestState::new(1);
     let unkeyed = test.agent(0);

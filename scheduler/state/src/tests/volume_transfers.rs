@@ -145,6 +145,7 @@ pub(super) fn remove_with_data(test: &mut TestState, path: &str) -> Outcome {
         request: String::new(),
         wipes: true,
         overrides_protection: false,
+        codes_refusal: false,
     };
     let removal = Deploy { remove: vec![id(path)], force: true, ..test.change(vec![]) };
     test.run(Command::Deploy(removal).requested_by(by))

@@ -182,7 +182,6 @@ fn with_workers() -> TestState {
     test.run(Command::RegisterAgent { id: Some(test.agent(0)), info: info_with_disk() });
     test.run(Command::RegisterAgent { id: None, info: info_with_disk() });
     let create = Command::Job(JobCommand::Create { job });
-    assert_eq!(create.feature_level(), FeatureLevel::LEVEL_15, "earlier masters do not know these claims");
     assert_eq!(test.run(create), Outcome::Done);
     test
 }

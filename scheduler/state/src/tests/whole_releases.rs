@@ -83,7 +83,15 @@ fn live(test: &TestState) -> [u8; 4] {
 
 fn by(overrides_protection: bool) -> Requester {
     let (name, request) = ("ann".into(), String::new());
-    Requester { name, group: GroupId::root(), address: None, request, wipes: false, overrides_protection }
+    Requester {
+        name,
+        group: GroupId::root(),
+        address: None,
+        request,
+        wipes: false,
+        overrides_protection,
+        codes_refusal: false,
+    }
 }
 
 /// Applies every command and field that 0.6 adds for projects.
@@ -101,6 +109,19 @@ pub(super) fn use_whole_releases(test: &mut TestState) {
     )]);
     let planned_until = test.state.now.plus_seconds(60);
     test.run(Command::StartScheduled { app: AppId::parse("/shop/nightly").unwrap(), planned_until });
+}
+
+/// Rolls a release back, and records that the next one, which nobody has asked for, has failed.
+pub(super) fn use_history(test: &mut TestState) {
+    let change = release(test, 3, web(3, json!({})));
+    send(test, change);
+    roll_back(test).unwrap();
+
+    let mut change = release(test, 4, web(4, json!({})));
+    change.release.as_mut().unwrap().note.is_implicit = true;
+    let Outcome::Deployed { version, .. } = send(test, change) else { panic!("it is refused") };
+    let (app, symptom, cause) = (id("/shop/web"), Symptom::VisitorErrors, "it answers 500".to_owned());
+    test.run(Command::RecordFailure(ReleaseFailure { version, app, symptom, cause, at: version }.into()));
 }
 
 /// Deploys a group from a repository, repeats its app, and removes it again. Its volume remembers the repository.

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use base::ids::GroupId;
 use spec::limits::ID_BYTES_MAX;
 use spec::quota::{Quota, QuotaAmounts};
+use spec::wire::firewall::Opening;
 use spec::{Violation, Violations};
 
 use crate::apply::ApplyContext;
-use crate::limits::{ACCESS_TOKENS_MAX, GROUP_POLICIES_MAX, QUOTAS_MAX, SECRETS_MAX};
+use crate::limits::{ACCESS_TOKENS_MAX, GROUP_POLICIES_MAX, OPENINGS_MAX, QUOTAS_MAX, SECRETS_MAX};
 use crate::model::{
     AccessCommand, AccessRefusal, AccessRole, AccessTokenRecord, AuditEntry, Event, GroupPolicy, Outcome,
     RefusalReason, SecretRecord, SharedLimit, secret_group,
 };
+use crate::past::OldRule;
 
 impl ApplyContext<'_> {
     pub(in crate::apply) fn apply_access_command(
@@ -37,6 +39,7 @@ impl ApplyContext<'_> {
             AccessCommand::SetProtection { group, is_protected } => {
                 self.set_protection(group, is_protected)?
             }
+            AccessCommand::SetOpening { opening, is_open } => self.set_opening(opening, is_open)?,
             AccessCommand::PutSecret { name, secret } => self.put_secret(name, secret)?,
             AccessCommand::RemoveSecret { name } => {
                 access.secrets.remove(&name).ok_or(AccessRefusal::NoSecret(name))?;
@@ -86,6 +89,19 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
+    fn set_opening(&mut self, opening: Opening, is_open: bool) -> Result<(), AccessRefusal> {
+        let openings = &mut self.state.access.openings;
+        if !is_open {
+            openings.remove(&opening).ok_or(AccessRefusal::NoOpening(opening))?;
+        } else if openings.len() >= OPENINGS_MAX && !openings.contains(&opening) {
+            return Err(AccessRefusal::TooManyOpenings(OPENINGS_MAX));
+        } else {
+            openings.insert(opening);
+        }
+        self.emit(Event::OpeningsChanged);
+        Ok(())
+    }
+
     fn set_quota(&mut self, group: GroupId, quota: Option<Quota>) -> Result<(), RefusalReason> {
         let mut found = quota.as_ref().map(Quota::violations).unwrap_or_default();
         if group.is_root() && quota.is_some_and(|quota| quota.guarantee != QuotaAmounts::default()) {
@@ -111,7 +127,7 @@ impl ApplyContext<'_> {
 
     fn put_secret(&mut self, name: Arc<str>, secret: SecretRecord) -> Result<(), RefusalReason> {
         let (changed_at, sharing_group) = (self.state.now, self.sharing_group());
-        let keeps_time = self.state.feature_level().since_0_4();
+        let keeps_time = !self.state.follows(OldRule::UnpinnedInputs);
         let secrets = &mut self.state.access.secrets;
         if name.len() > ID_BYTES_MAX || secret_group(&name).is_none() {
             return Err(AccessRefusal::InvalidSecret(name).into());

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, DeploymentId};
 use base::time::Timestamp;
 use spec::app::{App, StoredApp};
@@ -36,8 +35,7 @@ impl ApplyContext<'_> {
         if let Some(root_changes) = root_changes {
             (self.state.root_changes, self.state.root_changes_bytes) = root_changes;
         }
-        let in_use: BTreeSet<Timestamp> =
-            self.state.tasks_of(app).map(|task| task.app.version).cold_collect();
+        let in_use: BTreeSet<Timestamp> = self.state.tasks_of(app).map(|task| task.app.version).collect();
         if let Some(entry) = self.entry_mut(app) {
             let decision = ScaleDecision { version: entry.app.version, ..decision };
             let forgotten = (entry.scale_decisions.len() + 1).saturating_sub(SCALE_DECISIONS_KEPT);

@@ -1,7 +1,7 @@
 //! Updates the launch delay of an app after failures, starts and resets (marathon.md section 5.5). No timer
 //! clears an expired delay: readers compare it with the time.
 //!
-//! Masters of 0.2 have other rules ([`DelayRules`]). While there is such a master, all follow its rules.
+//! A log of 0.2 is replayed by other rules ([`DelayRules`]).
 
 use base::ids::AppId;
 use base::time::Timestamp;
@@ -9,6 +9,7 @@ use spec::app::App;
 
 use crate::apply::ApplyContext;
 use crate::model::{Event, LaunchDelay, Outcome, RefusalReason, Task};
+use crate::past::OldRule;
 
 /// Shortest delay after a failure. An app that wants no back-off gets this one each time, so that tasks which
 /// end at once are not started many times a second.
@@ -68,7 +69,11 @@ impl ApplyContext<'_> {
     }
 
     fn delay_rules(&self) -> DelayRules {
-        if self.state.feature_level().since_0_3() { DelayRules::Current } else { DelayRules::BeforeReleases }
+        if self.state.follows(OldRule::EachFailureGrowsDelay) {
+            DelayRules::BeforeReleases
+        } else {
+            DelayRules::Current
+        }
     }
 }
 

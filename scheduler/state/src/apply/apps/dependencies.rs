@@ -17,14 +17,15 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId, canonical_path};
 use spec::app::App;
 
-use super::deploy::{ChangedApp, invalid};
+use super::deploy_checks::invalid;
+use super::deploy_plan::ChangedApp;
 use super::groups::GroupEdits;
 use crate::limits::DEPENDENCIES_FOLLOWED_MAX;
 use crate::model::{AppEntry, AppPhase, Group, RefusalReason, State, groups_around};
+use crate::past::OldRule;
 
 /// Number of apps that are examined to find the one for which another waits. A group may have many thousands, and as many may
 /// depend on it. Deployments keep the order also beyond that.
@@ -102,7 +103,7 @@ impl<'a> DependencyGraph<'a> {
     /// empty if the apps need no order. Refuses a cycle, and apps that depend on too many others.
     pub(in crate::apply) fn heights(&self) -> Result<BTreeMap<&'a str, usize>, RefusalReason> {
         let (put, changed) = (&self.target.put, self.changed_groups());
-        let is_limited = self.target.state.feature_level().since_0_3();
+        let is_limited = !self.target.state.follows(OldRule::UnlimitedDependencies);
         if is_limited && changed.is_empty() && put.len() == 1 && !self.target.has_new_dependency {
             return Ok(BTreeMap::new());
         }
@@ -277,7 +278,7 @@ fn adds_dependency(changed: &ChangedApp) -> bool {
     if changed.app.dependencies == original.dependencies {
         return false;
     }
-    let before: BTreeSet<&String> = original.dependencies.iter().cold_collect();
+    let before: BTreeSet<&String> = original.dependencies.iter().collect();
     !changed.app.dependencies.iter().all(|path| before.contains(path))
 }
 

@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, DeploymentId, GroupId};
 
 use super::groups::ResolvedDeploy;
-use crate::apply::{ApplyContext, apps::deploy};
+use crate::apply::ApplyContext;
 use crate::model::{
     ActionKind, AppEntry, Deploy, Deployment, DeploymentAction, DeploymentStep, Event, Outcome, PutApp,
     RefusalReason, Reverted, State,
 };
+use crate::past::OldRule;
 
 /// Maximum number of deployments that one remainder waits for. If more forced changes run at once, the remainder goes on before
 /// all of them have ended: otherwise thousands of deployments could each wait for thousands.
@@ -84,7 +84,8 @@ impl ApplyContext<'_> {
 
     fn end_current_step(&mut self, deployment: &Arc<Deployment>) {
         let level = self.state.feature_level();
-        let actions = deployment.current_actions().iter().filter(|_| level.since_0_3());
+        let actions =
+            deployment.current_actions().iter().filter(|_| !level.follows(OldRule::UnwatchedReleases));
         for action in actions.filter(|action| action.kind != ActionKind::StartApplication) {
             let entry = self.state.app(&action.app);
             let is_stable = entry.is_some_and(|entry| self.state.is_stable_after_step(entry, deployment));
@@ -158,7 +159,7 @@ impl ApplyContext<'_> {
         }
         let reverted = Reverted { id: *id, failure: found.failure.clone() };
         let change = reversal(self.state, found, by);
-        let mut prepared = deploy::prepare_deploy(self.state, change, &self.token_group())?;
+        let mut prepared = super::deploy_plan::prepare_deploy(self.state, change, &self.token_group())?;
         // The whole deployment is taken back.
         prepared.remainders.remove(id);
         self.state.check_revert(&prepared, found, self.requester.as_ref())?;
@@ -168,7 +169,7 @@ impl ApplyContext<'_> {
             self.state.check_policies(&prepared)?;
             self.guard_deploy(&prepared)?;
         }
-        if self.state.feature_level().since_0_3() {
+        if !self.state.follows(OldRule::UnwatchedReleases) {
             prepared.deployment.reverts = Some(Arc::new(reverted));
         }
         let found = found.clone();
@@ -183,7 +184,7 @@ impl ApplyContext<'_> {
 
 /// Returns for which of these deployments another one waits: the first [`AWAITED_MAX`], in order of their ids.
 fn awaited_of(deployments: impl Iterator<Item = DeploymentId>) -> Arc<[DeploymentId]> {
-    let ids: BTreeSet<DeploymentId> = deployments.cold_collect();
+    let ids: BTreeSet<DeploymentId> = deployments.collect();
     ids.into_iter().take(AWAITED_MAX).collect()
 }
 
@@ -193,11 +194,11 @@ pub(in crate::apply) fn remainders(
     cancelled: &[DeploymentId],
     steps: &[DeploymentStep],
 ) -> BTreeMap<DeploymentId, Deployment> {
-    if cancelled.is_empty() || !state.feature_level().since_0_3() {
+    if cancelled.is_empty() || state.follows(OldRule::ForceCancelsWholeDeployments) {
         return BTreeMap::new();
     }
     let changed: BTreeSet<&AppId> =
-        steps.iter().flat_map(|step| &step.actions).map(|action| &action.app).cold_collect();
+        steps.iter().flat_map(|step| &step.actions).map(|action| &action.app).collect();
     let cancelled = cancelled.iter().filter_map(|id| state.deployments.get(id));
     cancelled.filter_map(|one| Some((one.id, remainder(state, one, &changed)?))).collect()
 }
@@ -212,7 +213,7 @@ fn remainder(state: &State, cancelled: &Deployment, changed: &BTreeSet<&AppId>) 
             && state.app(&action.app).is_some_and(|entry| is_left_to_replace(state, entry))
     };
     let actions = cancelled.steps.iter().skip(cancelled.current_step).flat_map(|step| &step.actions);
-    let left: BTreeSet<&AppId> = actions.filter(is_left).map(|action| &action.app).cold_collect();
+    let left: BTreeSet<&AppId> = actions.filter(is_left).map(|action| &action.app).collect();
     if left.is_empty() {
         return None;
     }
@@ -240,7 +241,7 @@ pub(in crate::apply) fn reversal(state: &State, reverted: &Deployment, id: Deplo
             None => {}
         }
     }
-    let reverts = Some(reverted.id).filter(|_| state.feature_level().since_0_3());
+    let reverts = Some(reverted.id).filter(|_| !state.follows(OldRule::UnwatchedReleases));
     let mut change = ResolvedDeploy {
         event_group: GroupId::root(),
         reverts,

@@ -3,7 +3,8 @@
 use base::ids::{DeploymentId, GroupId, JobId};
 use mutants::Mutant;
 
-use super::deploy::{PreparedDeploy, prepare_deploy};
+use super::deploy::PreparedDeploy;
+use super::deploy_plan::prepare_deploy;
 use super::groups::ResolvedDeploy;
 use crate::apply::ApplyContext;
 use crate::apply::volumes::Disposal;
@@ -128,6 +129,7 @@ impl ApplyContext<'_> {
             request,
             wipes: true,
             overrides_protection: false,
+            codes_refusal: false,
         };
         self.state.access.audit.push_change(AuditEntry { at: self.state.now, ..AuditEntry::new(by, None) });
         Ok(outcome)

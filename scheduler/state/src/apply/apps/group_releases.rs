@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::GroupId;
 use mutants::Mutant;
-use spec::app::StoredApp;
+use spec::app::{App, StoredApp};
 use spec::job::Job;
 use spec::limits::RELEASE_TEXT_BYTES_MAX;
 use spec::task::image::pushed_name;
@@ -14,10 +13,13 @@ use spec::task::image::pushed_name;
 use super::groups::resolve;
 use crate::apply::ApplyContext;
 use crate::limits::{ALL_RELEASES_BYTES_MAX, RELEASE_BYTES_MAX, RELEASES_MAX};
+use crate::model::apps::group_releases::one_line;
 use crate::model::{
     Deploy, Deployment, GroupDeploy, GroupRefusal, GroupRelease, GroupRequest, ImageTag, Outcome,
-    PushedImage, RefusalReason, ReleaseNote, ReleaseParts, State, definitions_of, groups_around,
+    PushedImage, RefusalReason, ReleaseFailure, ReleaseNote, ReleaseParts, State, definitions_of,
+    groups_around,
 };
+use crate::past::OldRule;
 
 impl ApplyContext<'_> {
     /// Accepts or refuses a change that is a release, or has the parts of one.
@@ -34,26 +36,39 @@ impl ApplyContext<'_> {
             new_expiry = Some((self.state.expiry_after(&group, lifetime, change.deploy.id)?, group));
         }
         let mut groups: BTreeSet<GroupId> =
-            parts.jobs.iter().flat_map(|job| recording_groups(&job.id.path())).cold_collect();
+            parts.jobs.iter().flat_map(|job| recording_groups(&job.id.path())).collect();
         groups.extend(parts.returns_to.iter().map(|(group, _)| group.clone()));
         groups.extend(parts.repeats.iter().flat_map(|app| recording_groups(app.as_str())));
         let adopted =
             Vec::from_iter(parts.jobs.iter().filter_map(|job| Some(self.state.job(&job.id)?.job.clone())));
+        let mut targets = Vec::new();
         let outcome = self.with_parts(&parts, change, |context, change| {
             let token_group = context.token_group();
             context.deploy(change.deploy.id, |state| {
                 let change = resolve(state, change, &token_group)?;
                 let apps = change.deploy.put.iter().map(|put| &put.app.0.id).chain(&change.deploy.remove);
                 groups.extend(apps.flat_map(|app| recording_groups(app.as_str())));
+                if parts.takes_back {
+                    let put = change.deploy.put.iter().map(|put| &put.app.0);
+                    targets.extend(put.map(|app| (app.id.clone(), app.config_version())));
+                }
                 Ok(change)
             })
         })?;
+        for (app, target) in targets {
+            if let Some(entry) = self.entry_mut(&app) {
+                entry.reject_after(target);
+            }
+        }
         if let Some((expiry, group)) = new_expiry {
             self.state.set_expiry(group, expiry);
         }
         let Some(request) = request else { return Ok(outcome) };
-        let own =
-            if is_return && self.state.feature_level().since_0_6() { GroupRelease::AUTO_REVERT } else { "" };
+        let own = if is_return && !self.state.follows(OldRule::ReleasesOfAppsOnly) {
+            GroupRelease::AUTO_REVERT
+        } else {
+            ""
+        };
         let by = self.requester.as_ref().map_or_else(|| own.into(), |by| by.name.clone());
         groups.retain(|group| self.state.has_group(group.as_str()));
         for group in groups {
@@ -72,11 +87,14 @@ impl ApplyContext<'_> {
     ) -> BTreeMap<GroupId, Option<Arc<GroupRelease>>> {
         let groups = reverted.originals.iter().flat_map(|(app, _)| recording_groups(app.as_str()));
         let mut returns = BTreeMap::new();
-        for group in groups.cold_collect::<BTreeSet<_>>() {
+        for group in groups.collect::<BTreeSet<_>>() {
             let before = match self.state.releases_of_group(&group).split_last() {
                 Some((last, earlier)) if last.version == reverted.version => earlier
                     .iter()
-                    .rfind(|release| !self.state.is_failed_release(release, self.state.now))
+                    .rfind(|release| {
+                        let (state, now) = (&*self.state, self.state.now);
+                        !state.is_failed_release(release, now) && !state.has_rejected_config(release, now)
+                    })
                     .cloned(),
                 _ => None,
             };
@@ -92,7 +110,7 @@ impl ApplyContext<'_> {
         reverted: &Deployment,
         returns: BTreeMap<GroupId, Option<Arc<GroupRelease>>>,
     ) {
-        if !self.state.feature_level().since_0_7() || mutants::is_enabled(Mutant::HideRevert) {
+        if self.state.follows(OldRule::UnrecordedReverts) || mutants::is_enabled(Mutant::HideRevert) {
             return;
         }
         let failure = reverted.failure.as_ref().and_then(|failure| Some((failure.task.app()?, failure)));
@@ -142,7 +160,33 @@ pub(in crate::apply) fn recording_groups(path: &str) -> Vec<GroupId> {
     if groups.is_empty() { vec![GroupId::root()] } else { groups }
 }
 
+/// Whether a release differs from the one before it only in the number of tasks, or in settings that these don't notice.
+fn only_scales(before: &GroupRelease, release: &GroupRelease) -> bool {
+    let config = |app: &Arc<App>| (app.id.clone(), app.config_version());
+    release.note.is_implicit
+        && release.apps.is_some()
+        && before.definitions().map(config).eq(release.definitions().map(config))
+}
+
 impl State {
+    /// Records a failure with the configuration that the change has given the app, and with its releases.
+    pub(in crate::apply) fn record_failed_change(&mut self, failure: ReleaseFailure) -> Outcome {
+        let failure = ReleaseFailure { cause: one_line(&failure.cause), at: self.now, ..failure };
+        if let Some(entry) = self.apps.get_mut(&failure.app)
+            && entry.versions.iter().any(|app| app.config_version() == failure.version)
+        {
+            Arc::make_mut(entry).reject(failure.version, Some(failure.clone()));
+        }
+
+        for group in recording_groups(failure.app.as_str()) {
+            let Some(releases) = self.group_releases.get_mut(&group) else { continue };
+            let Some(at) = releases.iter().position(|it| it.version == failure.version) else { continue };
+            let release = Arc::make_mut(&mut Arc::make_mut(releases)[at]);
+            release.failure.get_or_insert_with(|| failure.clone());
+        }
+        Outcome::Done
+    }
+
     /// Adds jobs that a release saves for the first time to the earlier releases, as they were. A rollback would else remove them.
     fn adopt_jobs(&mut self, group: &GroupId, before: &[Arc<Job>]) {
         let mut releases = self.releases_of_group(group).to_vec();
@@ -199,8 +243,11 @@ impl State {
     fn record_release(&mut self, group: GroupId, by: &Arc<str>, note: &ReleaseNote, parts: &ReleaseParts) {
         let version = self.root_version;
         let jobs = self.released_jobs(&group, parts);
-        let images =
-            if self.feature_level().since_0_6() { self.released_images(&group, &jobs) } else { Vec::new() };
+        let images = if !self.follows(OldRule::ReleasesOfAppsOnly) {
+            self.released_images(&group, &jobs)
+        } else {
+            Vec::new()
+        };
         let mut bytes: usize =
             jobs.iter().map(|job| serde_json::to_vec(job).map_or(0, |json| json.len())).sum();
         let entries = self
@@ -213,6 +260,10 @@ impl State {
             })
             .collect();
         let earlier = self.releases_of_group(&group);
+        let has_changed = earlier.last().is_none_or(|last| apps.is_none() || last.apps != apps);
+        if note.is_implicit && !has_changed {
+            return;
+        }
         // A timer that deploys the same again and again must not push out the history.
         if let Some((last, others)) = earlier.split_last()
             && apps.is_some()
@@ -240,6 +291,14 @@ impl State {
             apps,
             images,
             returns_to: parts.returns_to.as_ref().filter(|(of, _)| *of == group).map(|(_, number)| *number),
+            failure: None,
+        };
+        // Nor must scalings, so one takes the place of another.
+        let earlier = match earlier {
+            [.., before, last] if only_scales(before, last) && only_scales(last, &release) => {
+                &earlier[..earlier.len() - 1]
+            }
+            _ => earlier,
         };
         let kept = &earlier[earlier.len().saturating_sub(RELEASES_MAX - 1)..];
         let releases = kept.iter().cloned().chain([Arc::new(release)]).collect();

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, DeploymentId, GroupId};
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -17,13 +16,15 @@ use spec::app::App;
 use spec::app::group::GroupDefinition;
 
 use super::dependencies::TargetApps;
-use super::deploy::{ChangedApp, same_identifier};
+use super::deploy_checks::same_identifier;
+use super::deploy_plan::ChangedApp;
 use crate::apply::{ApplyContext, shared};
 use crate::model::apps::definition_changes::ChangeKind;
 use crate::model::{
     Deploy, Group, GroupCommand, GroupDeploy, GroupOriginals, GroupRefusal, GroupRequest, Outcome, PutApp,
     RefusalReason, ReleaseParts, State, groups_around, scaled_instances,
 };
+use crate::past::OldRule;
 
 /// The groups that a change sets or (`None`) removes. A group in which something is left is not removed.
 pub(in crate::apply) type GroupEdits = BTreeMap<GroupId, Option<Arc<Group>>>;
@@ -185,9 +186,8 @@ fn check_absent(state: &State, id: &GroupId) -> Result<(), GroupRefusal> {
 impl ResolvedDeploy {
     /// Sets the groups of a document, and removes what it replaces.
     fn define(&mut self, state: &State, groups: Vec<GroupDefinition>) {
-        let named_groups: BTreeSet<GroupId> = groups.iter().map(|group| group.id.clone()).cold_collect();
-        let named_apps: BTreeSet<AppId> =
-            self.deploy.put.iter().map(|put| put.app.0.id.clone()).cold_collect();
+        let named_groups: BTreeSet<GroupId> = groups.iter().map(|group| group.id.clone()).collect();
+        let named_apps: BTreeSet<AppId> = self.deploy.put.iter().map(|put| put.app.0.id.clone()).collect();
         for GroupDefinition { id, dependencies, enforce_role, replaces_apps, replaces_groups } in groups {
             if replaces_apps {
                 // A document of a group cannot name pods.
@@ -230,7 +230,7 @@ impl ResolvedDeploy {
         let apps = self.deploy.put.iter().map(|put| put.app.0.id.as_str());
         let members = apps.chain(groups.iter().map(|group| group.id.as_str()));
         let members: BTreeSet<Arc<str>> =
-            members.filter(|path| token_group.contains(path)).map(Arc::from).cold_collect();
+            members.filter(|path| token_group.contains(path)).map(Arc::from).collect();
         self.define(state, groups);
         let earlier = state.apply_sets.iter().filter(|(_, owner)| prune && **owner == name);
         for (path, _) in earlier.filter(|(path, _)| token_group.contains(path) && !members.contains(*path)) {
@@ -293,7 +293,7 @@ pub(in crate::apply) fn complete(
     version: Timestamp,
 ) -> Result<GroupEdits, RefusalReason> {
     let state = target.state;
-    let keeps_empty = state.feature_level().since_0_3();
+    let keeps_empty = !state.follows(OldRule::ImpliedGroups);
     for app in changed.iter().filter(|changed| changed.kind == ChangeKind::Created).map(|one| &one.app.id) {
         make_room(state, app, &mut groups);
     }

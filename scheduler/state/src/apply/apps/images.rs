@@ -9,6 +9,7 @@ use spec::task::image::{ImageHealth, ImagePin, TaskImage};
 use crate::apply::ApplyContext;
 use crate::apply::tasks::reports::truncated;
 use crate::model::{FeatureLevel, Goal, ImageCheck, State, Task, TaskInputs};
+use crate::past::OldRule;
 
 impl State {
     /// Whether the tasks that a release of this task's app replaces pass their image's check.
@@ -39,7 +40,8 @@ pub(in crate::apply) fn update_image_check(
     };
     let is_awaited = matches!(task.image_check, ImageCheck::Awaited | ImageCheck::Failed);
     let has_passed = matches!(task.image_check, ImageCheck::Passed | ImageCheck::Lapsed);
-    let is_paused = level.since_0_7() && health.failure() == Some(agent_text::PAUSED);
+    let is_paused = !level.follows(OldRule::PassedImageChecksAreForgotten)
+        && health.failure() == Some(agent_text::PAUSED);
     // Docker's check is `starting` only until its first verdict.
     let is_first = is_awaited || matches!(health, ImageHealth::Starting(_));
     let is_required = task.watched_since.is_some() && (stable_passes || is_awaited)
@@ -51,7 +53,7 @@ pub(in crate::apply) fn update_image_check(
         ImageHealth::Unhealthy(_) if is_required => ImageCheck::Failed,
         ImageHealth::Unhealthy(_) if has_passed || is_paused => ImageCheck::Lapsed,
         ImageHealth::Starting(_) if has_passed => task.image_check,
-        ImageHealth::Healthy if level.since_0_7() => ImageCheck::Passed,
+        ImageHealth::Healthy if !level.follows(OldRule::PassedImageChecksAreForgotten) => ImageCheck::Passed,
         _ => ImageCheck::NotAwaited,
     };
     task.progress = truncated(health.failure().unwrap_or_default()).as_str().into();

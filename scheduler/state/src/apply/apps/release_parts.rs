@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{GroupId, TreeKey};
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -16,6 +15,7 @@ use crate::model::{
     AccessCommand, Command, Deployment, GroupDeploy, GroupRefusal, GroupRelease, JobCommand, Outcome,
     PushedImage, RefusalReason, ReleaseParts, SecretRecord, definitions_of, secret_group,
 };
+use crate::past::OldRule;
 
 impl ApplyContext<'_> {
     /// Applies the parts around the change that `deploy` makes. If anything is refused, nothing has changed.
@@ -112,7 +112,7 @@ impl ApplyContext<'_> {
         let of_jobs = Vec::from_iter(release.jobs.iter().flat_map(|job| definitions_of(job)));
         let names = release.definitions().map(|app| &**app).chain(&of_jobs).flat_map(secret_names);
         let is_own = |name: &&str| secret_group(name).is_some_and(|of| group.contains(of.as_str()));
-        for name in names.filter(is_own).cold_collect::<BTreeSet<_>>() {
+        for name in names.filter(is_own).collect::<BTreeSet<_>>() {
             self.restore_secret(name, release.version);
         }
     }
@@ -164,7 +164,7 @@ impl ApplyContext<'_> {
 
     /// Takes back what came with a deployment that is reverted. Its apps go back in any case.
     pub(in crate::apply) fn revert_parts(&mut self, reverted: &Deployment) {
-        if !self.state.feature_level().since_0_6() {
+        if self.state.follows(OldRule::ReleasesOfAppsOnly) {
             return;
         }
         let is_its =

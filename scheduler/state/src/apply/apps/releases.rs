@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, DeploymentId, InstanceId, TaskId};
 use base::time::Timestamp;
 use spec::limits::FAILURES_MAX;
@@ -16,13 +15,14 @@ use crate::model::{
     ActionKind, AppEntry, AppPhase, Deployment, Event, FailureCause, FailureKind, Outcome, RefusalReason,
     Release, State, Task, TaskFailure, VersionVerdict, canary_count,
 };
+use crate::past::OldRule;
 
 impl State {
     /// Returns the releases of a deployment whose definitions were just stored: one for each app whose serving or starting tasks are
     /// replaced, if its new tasks are watched or it has canaries. An app without a stable definition has nothing to go back to, so
     /// its change is a first start.
     pub(in crate::apply) fn releases_of(&self, deployment: &Deployment) -> Arc<[Release]> {
-        if !self.feature_level().since_0_3() {
+        if self.follows(OldRule::UnwatchedReleases) {
             return Arc::default();
         }
         let counts_starting = deployment.reverts.is_none();
@@ -194,7 +194,7 @@ impl ApplyContext<'_> {
     /// Ends the releases of the apps of these tasks for which only the end of old tasks is outstanding. That may take long, for
     /// example while Docker hangs, and new tasks that fail meanwhile say nothing against the release.
     pub(in crate::apply) fn end_releases(&mut self, tasks: &[TaskId]) {
-        let apps: BTreeSet<&AppId> = tasks.iter().filter_map(TaskId::app).cold_collect();
+        let apps: BTreeSet<&AppId> = tasks.iter().filter_map(TaskId::app).collect();
         for app in apps {
             let is_over = self.state.has_only_ending_tasks_left(app);
             let Some(deployment) = self.state.deployment_of(app).filter(|_| is_over) else { continue };

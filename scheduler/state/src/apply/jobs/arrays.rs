@@ -40,7 +40,7 @@ impl ApplyContext<'_> {
         }
 
         let ended = entry.ended_runs();
-        let own = ended.iter().find(|run| match request.prefers_own_runs {
+        let own = ended.iter().find(|run| match request.belongs_to_client {
             true => run.info.submitter.is(client),
             false => !self.state.is_colleagues(&run.info.submitter, client),
         });

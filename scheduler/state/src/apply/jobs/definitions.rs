@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::JobId;
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -17,6 +16,7 @@ use crate::model::{
     DependencyProgress, EndedRuns, Event, GroupRefusal, JobCommand, JobEntry, JobRefusal, Outcome,
     RefusalReason, RunRequest, SkippedStarts, State, StopReason, Submitter,
 };
+use crate::past::OldRule;
 
 /// Returns what determines when a job is due, if it has a schedule that is enabled.
 fn times(job: &Job) -> Option<(&Cron, &str)> {
@@ -125,7 +125,7 @@ impl ApplyContext<'_> {
         }
 
         let is_recorded =
-            self.state.feature_level().since_0_7() && !mutants::is_enabled(Mutant::MissJobChange);
+            !self.state.follows(OldRule::RunsWithoutHistory) && !mutants::is_enabled(Mutant::MissJobChange);
         let changed_at = if is_recorded && job != entry.job { self.state.now } else { entry.changed_at };
         self.replace_job(&JobEntry { saved_by, changed_at, ..JobEntry::clone(&entry) }, job);
         Ok(())
@@ -275,7 +275,7 @@ impl ApplyContext<'_> {
     fn check_no_new_cycle(&self, job: &Job, before: &Job) -> Result<(), JobRefusal> {
         let mut left = DEPENDENCIES_FOLLOWED_MAX;
         let mut seen: BTreeSet<&JobId> =
-            before.dependencies.iter().map(|dependency| &dependency.id).cold_collect();
+            before.dependencies.iter().map(|dependency| &dependency.id).collect();
         let new = job.dependencies.iter().map(|dependency| &dependency.id);
         let mut next: Vec<&JobId> = new.filter(|id| !seen.contains(id)).collect();
         seen.clear();
@@ -322,7 +322,7 @@ impl State {
     /// Counts the jobs that a job depends on, and those of them that have succeeded since it was last started.
     pub(crate) fn count_dependency_progress(&self, entry: &JobEntry) -> DependencyProgress {
         let parents = entry.job.dependencies.iter().map(|dependency| &dependency.id);
-        let parents: BTreeSet<&JobId> = parents.cold_collect();
+        let parents: BTreeSet<&JobId> = parents.collect();
         let has_succeeded = |parent: &&&JobId| self.last_success(parent) > Some(entry.last_start);
         DependencyProgress { total: parents.len(), succeeded: parents.iter().filter(has_succeeded).count() }
     }

@@ -11,6 +11,7 @@ use crate::apply::ApplyContext;
 use crate::apply::tasks::task_endings::Ending;
 use crate::model::jobs::array::IndexEnd;
 use crate::model::{AttemptCause, Goal, IndexAttempts, JobRefusal, KillReason, Run, StopReason, Task};
+use crate::past::OldRule;
 
 /// A task that asks for it at once, again and again, must not keep the masters busy.
 const REQUEUE_DELAY_MILLIS: u64 = 1_000;
@@ -23,7 +24,7 @@ impl ApplyContext<'_> {
         requeues: bool,
     ) -> Result<(), JobRefusal> {
         let run = self.state.runs.get(id).cloned().ok_or_else(|| JobRefusal::NoRun(id.clone()))?;
-        if run.gang.is_some() && indexes.is_none() && self.state.feature_level().since_0_6() {
+        if run.gang.is_some() && indexes.is_none() && !self.state.follows(OldRule::GangsAreNotInterrupted) {
             if !requeues {
                 let tasks = Vec::from_iter(self.state.tasks_of_run(id).map(|task| task.id.clone()));
                 tasks

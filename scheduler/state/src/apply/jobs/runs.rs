@@ -23,6 +23,7 @@ use crate::model::{
     ArrayProgress, Attempt, EndedRun, Event, Gang, Goal, JobRefusal, KillReason, MissedStarts, Outcome, Run,
     RunInfo, RunOutcome, RunPlacement, RunRecord, RunRequest, StopReason, Task,
 };
+use crate::past::OldRule;
 
 /// Longer messages of attempts are truncated, since they are kept with the run.
 const MESSAGE_BYTES_MAX: usize = 512;
@@ -55,7 +56,7 @@ impl ApplyContext<'_> {
             return Err(JobRefusal::OverLimit(limit));
         }
         let client = self.state.submitter_for(self.requester.as_ref());
-        if request.only_failed && !self.state.feature_level().since_0_7() {
+        if request.only_failed && self.state.follows(OldRule::RunsWithoutHistory) {
             self.unfinished_indexes(request, &client)?;
         }
         if let Some((unknown, _)) = request
@@ -88,7 +89,7 @@ impl ApplyContext<'_> {
             .map_err(|_| JobRefusal::NotResumable("both runs together have too many variables".to_owned()))?;
 
         let mut origin = RunOrigin::default();
-        if self.state.feature_level().since_0_7() {
+        if !self.state.follows(OldRule::RunsWithoutHistory) {
             // The policy may have changed since the definition was accepted.
             self.limit_time(&mut job);
             if let Err(refusal) = self.check_job(&job) {
@@ -169,7 +170,7 @@ impl ApplyContext<'_> {
     }
 
     fn skip_starts(&mut self, id: &JobId, starts: MissedStarts, blocked_by: Option<RunId>) {
-        if self.state.feature_level().since_0_4()
+        if !self.state.follows(OldRule::UncountedStarts)
             && let Some(entry) = self.state.jobs.get_mut(id)
         {
             Arc::make_mut(entry).skip(starts, blocked_by);
@@ -192,7 +193,8 @@ impl ApplyContext<'_> {
             true => self.state.job(job)?.saved_by.clone(),
             false => self.state.submitter_for(self.requester.as_ref()),
         };
-        let is_resumable = saved.checkpoint.is_some() && self.state.feature_level().since_0_6();
+        let is_beside = request.belongs_to_client && self.state.may_run_beside(&saved, &submitter);
+        let is_resumable = saved.checkpoint.is_some() && !self.state.follows(OldRule::UnorderedCheckpoints);
         let entry = self.state.jobs.get_mut(job).map(Arc::make_mut)?;
         let instances = array.as_ref().map_or(saved.most_instances(), |array| array.indexes.count());
         self.ids.skip(instances.saturating_sub(1));
@@ -227,6 +229,7 @@ impl ApplyContext<'_> {
             own_priority: (saved.priority != current.priority).then_some(saved.priority),
             sizes: Vector::new(),
             most_ranks: 0,
+            is_beside,
             resumed,
         };
         let gang = Gang::of(&saved);
@@ -242,7 +245,7 @@ impl ApplyContext<'_> {
             Arc::make_mut(&mut saved).run.bound_user = info.submitter.unix_user.as_deref().map(str::to_owned);
         }
         self.limit_time(&mut saved);
-        if saved.checkpoint.is_some() && self.state.feature_level().since_0_6() {
+        if saved.checkpoint.is_some() && !self.state.follows(OldRule::UnorderedCheckpoints) {
             Arc::make_mut(&mut saved)
                 .run
                 .task_kill_grace_period_seconds
@@ -277,7 +280,7 @@ impl ApplyContext<'_> {
     /// Takes a number for a new run, and one for each of its indexes, if its job asks for that.
     fn take_run_number(&mut self, job: &Job, array: Option<&ArrayProgress>) -> Option<u64> {
         let label = job.labels.get(spec::job::NUMBERED_LABEL)?;
-        (label == "true" && self.state.feature_level().since_0_5()).then(|| {
+        (label == "true" && !self.state.follows(OldRule::UnnumberedRuns)).then(|| {
             let number = self.state.last_run_number + 1;
             let array = array.filter(|_| !mutants::is_enabled(mutants::Mutant::ReuseRunNumber));
             self.state.last_run_number = number + array.map_or(0, |array| u64::from(array.indexes.count()));
@@ -527,8 +530,8 @@ impl ApplyContext<'_> {
 
     /// Ends a run that has no task.
     pub(in crate::apply) fn end_run(&mut self, run: &Run) {
-        let (job, since_0_7) = (&run.info.id.job, self.state.feature_level().since_0_7());
-        let resumable = if since_0_7 { self.state.runs_with_checkpoints(job) } else { Default::default() };
+        let (job, has_history) = (&run.info.id.job, !self.state.follows(OldRule::RunsWithoutHistory));
+        let resumable = if has_history { self.state.runs_with_checkpoints(job) } else { Default::default() };
         self.state.runs.remove(&run.info.id);
         self.state.index_job_use(job);
 
@@ -539,7 +542,7 @@ impl ApplyContext<'_> {
             outcome,
             job: resumable.contains(&run.info.id).then(|| run.submitted_job()),
         });
-        if since_0_7 {
+        if has_history {
             self.state.record_run(&RunRecord::of(&ended, &run.job));
         }
         self.emit(Event::RunEnded { run: ended.clone() });
@@ -554,7 +557,7 @@ impl ApplyContext<'_> {
         }
 
         let mut needed = resumable;
-        if since_0_7 && !mutants::is_enabled(mutants::Mutant::DisplaceLastRun) {
+        if has_history && !mutants::is_enabled(mutants::Mutant::DisplaceLastRun) {
             needed.extend(self.state.last_run_of_each_person(job));
         }
         let last_success = self.state.last_success(job);
@@ -575,7 +578,8 @@ impl ApplyContext<'_> {
         let dependents = self.state.dependents.get(&ended.job).cloned().unwrap_or_default();
         for job in dependents.iter().chain([&ended.job]) {
             if self.may_follow(job) {
-                let trigger = self.state.feature_level().since_0_4().then(|| self.trigger_of(job, ended));
+                let trigger =
+                    (!self.state.follows(OldRule::UncountedStarts)).then(|| self.trigger_of(job, ended));
                 let origin = RunOrigin { triggered_by: trigger.flatten(), ..RunOrigin::default() };
                 self.create_run(&RunRequest::of(job.clone()), origin);
             }

@@ -16,6 +16,7 @@ use crate::model::{
     Agent, Condition, EmptyStart, Event, Goal, Outcome, Presence, RefusalReason, Scheduling,
     SchedulingChange, Task, TrustRefusal, VolumeRefusal,
 };
+use crate::past::OldRule;
 
 impl Agent {
     /// Creates an agent without tasks.
@@ -228,7 +229,7 @@ impl ApplyContext<'_> {
             return Err(RefusalReason::AgentBusy(id.clone()));
         }
         let ip = agent.info.ip;
-        if self.state.feature_level().since_0_7() {
+        if !self.state.follows(OldRule::VolumesGoWithAgent) {
             for (key, claim) in self.state.volumes.iter().filter(|(_, claim)| claim.agent == *id) {
                 let verdict = self.state.empty_start(claim, false, |_| false);
                 if matches!(verdict, EmptyStart::Needless(_)) && !start_empty.contains(key) {

@@ -8,7 +8,7 @@ use base::limits::MASTERS_MAX;
 use uuid::Uuid;
 
 use crate::apply::ApplyContext;
-use crate::model::{Access, Event, MasterEntry, MasterInfo, Outcome, QueueCounters, RefusalReason};
+use crate::model::{Event, MasterEntry, MasterInfo, Outcome, RefusalReason};
 
 impl ApplyContext<'_> {
     pub(in crate::apply) fn add_master(
@@ -17,7 +17,7 @@ impl ApplyContext<'_> {
         ticket: Uuid,
     ) -> Result<Outcome, RefusalReason> {
         // While no master has announced itself, the level is unknown.
-        if !self.state.masters.is_empty() && self.state.feature_level().since_0_3() {
+        if !self.state.masters.is_empty() {
             self.state.check_level_of(info)?;
         }
         let known = self.state.masters.values().find(|master| master.ticket == ticket && !ticket.is_nil());
@@ -40,10 +40,8 @@ impl ApplyContext<'_> {
         if known.is_some_and(|known| known.info == *info) {
             return Outcome::Done;
         }
-        // A master that was started with an old program cannot follow the log any more. Its record would have the
-        // others leave out of their snapshots what older masters do not know.
-        let would_lose_groups = self.state.feature_level().since_0_3() && !info.feature_level().since_0_3();
-        if known.is_some() && would_lose_groups {
+        // The level never falls. A master that was started with an older program cannot follow the log any more.
+        if known.is_some() && self.state.check_level_of(info).is_err() {
             return Outcome::Done;
         }
         let ticket = known.map_or(Uuid::nil(), |known| known.ticket);
@@ -62,27 +60,8 @@ impl ApplyContext<'_> {
     }
 
     fn put_master(&mut self, entry: MasterEntry) {
-        let had_groups = self.state.feature_level().since_0_3();
-        let had_0_7 = self.state.feature_level().since_0_7();
         self.state.last_master = self.state.last_master.max(entry.id.0);
         self.state.masters.insert(entry.id, Arc::new(entry));
-        if had_groups && !self.state.feature_level().since_0_3() {
-            // A master of that level has no other groups, no keys and no rights, and its snapshots lack them.
-            self.state.derive_groups();
-            (self.state.trust, self.state.access) = (Arc::default(), Access::default());
-            self.state.recount_holdings();
-        }
-        if had_0_7 && !self.state.feature_level().since_0_7() {
-            self.state.forget_history();
-        }
-        if !self.state.feature_level().since_0_5() {
-            self.state.forget_submitters();
-        }
-        if !self.state.feature_level().since_0_4() {
-            // Any run adds to them, and a master that went back to 0.3 could not read them in a snapshot.
-            self.state.queue_counters = QueueCounters::default();
-            self.state.routing.forget_claim_times();
-        }
         self.emit(Event::MastersChanged);
     }
 }

@@ -15,6 +15,7 @@ use crate::apply::apps::instance_indexes::FreeIndexes;
 use crate::apply::volumes::FreeClaims;
 use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirements};
 use crate::model::{AllowedPlacements, Event, MostlyEmpty, Outcome, Placement, Task, VolumeClaim};
+use crate::past::OldRule;
 
 /// What the placements of one command share, by definition.
 #[derive(Default)]
@@ -164,7 +165,7 @@ impl ApplyContext<'_> {
             };
             TaskId { instance: instance(pending.uuid), incarnation: pending.incarnation }
         };
-        if self.state.feature_level().since_0_3()
+        if !self.state.follows(OldRule::OnlyLastFailure)
             && let Some(entry) = self.entry_mut(&app.id)
         {
             entry.restarts = entry.restarts.saturating_add(1);

@@ -20,6 +20,7 @@ use crate::model::{
     Condition, Event, FeatureLevel, ForcedStop, Goal, KillReason, MostlyEmpty, Outcome, Presence,
     REPORT_ADDRESSES_MAX, REPORT_TEXT_BYTES_MAX, RefusalReason, Task,
 };
+use crate::past::OldRule;
 
 impl ApplyContext<'_> {
     pub(in crate::apply) fn report(
@@ -63,7 +64,7 @@ impl ApplyContext<'_> {
 
     fn apply_report(&mut self, agent: &AgentId, presence: Presence, report: &TaskReport) {
         let (now, level) = (self.state.now, self.state.feature_level());
-        let image = report.image.as_deref().filter(|image| level.since_0_4() && image.hashes.is_valid());
+        let image = report.image.as_deref().filter(|image| image.hashes.is_valid());
         let closed_ports = self.state.closed_ports(report);
         let stable_passes = image.is_some() && self.state.stable_passes_image_check(&report.task);
         // Nearly all reports change their task, and searching it twice among a million takes long.
@@ -111,7 +112,7 @@ impl ApplyContext<'_> {
         let passes =
             report.readiness.iter().any(|result| result.name == PrimaryCheck::RESULT && result.ready);
         let mut rare = task.rare.clone().with_primary_term(self.state.primary_term_after(task, passes));
-        if self.state.feature_level().since_0_7() {
+        if !self.state.follows(OldRule::MembersUpdateBlindly) {
             let failed = report.readiness.iter().find(|result| result.name == PrimaryCheck::FAILURE);
             let reason = failed
                 .and_then(|result| result.last_response.as_ref())
@@ -190,22 +191,22 @@ fn update_reported_task(
     let awaited_port = task.awaited_port().is_some();
     task.follow_restarts(report, now);
     let was_serving = was_serving && task.condition == Condition::Running;
-    let keeps_results = level.since_0_3();
+    let keeps_results = !level.follows(OldRule::ReportsReplaceResults);
     if !keeps_results {
         task.health = MostlyEmpty::default();
         task.readiness = MostlyEmpty::default();
     }
     update_from_report(task, report, now);
-    let has_progress = !report.message.is_empty() && level.since_0_3();
+    let has_progress = !report.message.is_empty() && !level.follows(OldRule::ReportsReplaceResults);
     let is_starting = has_progress && task.condition < Condition::Running;
     let progress = if is_starting { truncated(&report.message) } else { String::new() };
     task.progress = progress.as_str().into();
-    if level.since_0_4()
-        && let Some(image) = &report.image
-    {
+    if let Some(image) = &report.image {
         // A pause counts also where the image's own check doesn't.
-        let is_pause =
-            |health: &ImageHealth| level.since_0_7() && health.failure() == Some(agent_text::PAUSED);
+        let is_pause = |health: &ImageHealth| {
+            !level.follows(OldRule::PassedImageChecksAreForgotten)
+                && health.failure() == Some(agent_text::PAUSED)
+        };
         let health = image.health.as_ref().filter(|health| task.app.heeds_image_check() || is_pause(health));
         update_image_check(task, health, stable_passes, level);
     }
@@ -284,16 +285,16 @@ fn valid_readiness(task: &Task, reports: &[ReadinessReport]) -> MostlyEmpty<[Rea
 fn ending(task: &Task, report: &TaskReport, now: Timestamp, level: FeatureLevel) -> Ending {
     // The agent's clock may be wrong. No task has ended before it was started, or later than now.
     let started_at = task.started_at.unwrap_or(task.staged_at);
-    let at = if level.since_0_3() { report.at.max(started_at) } else { report.at };
+    let at = if !level.follows(OldRule::OnlyLastFailure) { report.at.max(started_at) } else { report.at };
     Ending {
         state: report.state,
         message: truncated(&report.message),
         at: at.min(now),
         unhealthy: report.unhealthy_kill,
         passed: report.passed,
-        used: report.used.as_deref().copied().filter(|_| level.since_0_7()),
+        used: report.used.as_deref().copied(),
         exit: report.exit,
-        fault: report.fault.filter(|_| level.since_0_4()),
+        fault: report.fault,
         // Development builds of agents before 0.3.0 only say whether the task ended by it.
         memory_kills: report.memory_kills.max(report.exit.map_or(0, |exit| u32::from(exit.out_of_memory))),
     }

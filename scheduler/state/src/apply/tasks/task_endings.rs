@@ -9,7 +9,6 @@ mod restart_policy;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, JobId, TaskId};
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -25,6 +24,7 @@ use crate::model::{
     Condition, Event, FailureCause, FailureKind, Goal, ImageCheck, KillReason, Outcome, PendingRestart,
     RefusalReason, Run, Task, TaskFailure,
 };
+use crate::past::OldRule;
 
 /// Message of a task whose lease is over.
 const LEASE_OVER: &str = "Its agent did not respond for longer than its `stopAfterSeconds`";
@@ -56,8 +56,7 @@ impl ApplyContext<'_> {
         if wipe {
             claimed.iter().for_each(|key| self.release_volumes(key, Disposal::Wipe));
             // Runs may have waited for the agents that had them.
-            let jobs: BTreeSet<&JobId> =
-                tasks.iter().filter_map(|task| Some(&task.run()?.job)).cold_collect();
+            let jobs: BTreeSet<&JobId> = tasks.iter().filter_map(|task| Some(&task.run()?.job)).collect();
             for job in jobs {
                 let runs: Vec<Arc<Run>> = self.state.runs_of(job).cloned().collect();
                 runs.into_iter().for_each(|run| self.emit(Event::RunChanged { run }));
@@ -313,7 +312,7 @@ impl ApplyContext<'_> {
 
     /// Records until when a task had served that is gone now, if that was after earlier failures of its app.
     fn record_service(&mut self, task: &Task, end: Timestamp) {
-        if self.state.feature_level().since_0_3()
+        if !self.state.follows(OldRule::UnwatchedReleases)
             && let Some(entry) = self.entry_of(&task.id)
             && let Some(delay) = entry.delay
             && let Some(served_until) = task.served_until(delay.begun_at.max(entry.served_until), end)
@@ -383,7 +382,7 @@ impl ApplyContext<'_> {
     /// Adds a failure to its app.
     fn record_failure(&mut self, task: &Task, failure: &Arc<TaskFailure>) {
         self.unpin_failed_image(task);
-        let keeps_list = self.state.feature_level().since_0_3();
+        let keeps_list = !self.state.follows(OldRule::OnlyLastFailure);
         if !keeps_list && !failure.is_shown_by_marathon() {
             return;
         }
@@ -401,7 +400,7 @@ impl ApplyContext<'_> {
     pub(in crate::apply) fn count_memory_kills(&mut self, task: &Task, kills: u32) {
         let more = kills.saturating_sub(task.memory_kills);
         if more > 0
-            && self.state.feature_level().since_0_3()
+            && !self.state.follows(OldRule::OnlyLastFailure)
             && let Some(entry) = self.entry_of(&task.id)
         {
             entry.memory_kills = entry.memory_kills.saturating_add(more);

@@ -10,6 +10,16 @@ impl ApplyContext<'_> {
         &mut self,
         command: NetworkCommand,
     ) -> Result<Outcome, RefusalReason> {
+        let was_enabled = self.state.network.is_some();
+        let outcome = self.change_network(command);
+        // The firewall lets the pool in.
+        if self.state.network.is_some() != was_enabled {
+            self.emit(crate::Event::OpeningsChanged);
+        }
+        outcome
+    }
+
+    fn change_network(&mut self, command: NetworkCommand) -> Result<Outcome, RefusalReason> {
         match (command, &mut self.state.network) {
             (NetworkCommand::Enable(settings), Some(network)) if network.settings.pool != settings.pool => {
                 return Err(NetworkRefusal::OtherPool(network.settings.pool).into());

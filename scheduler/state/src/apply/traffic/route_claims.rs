@@ -5,7 +5,7 @@ use base::ids::{AppId, GroupId};
 use spec::app::routing::{AppRoute, RouteOrigin};
 use spec::{Violation, Violations};
 
-use crate::apply::apps::deploy::ChangedApp;
+use crate::apply::apps::deploy_plan::ChangedApp;
 use crate::model::{RefusalReason, RouteObstacle, State};
 
 /// Most conflicts that a refusal names.

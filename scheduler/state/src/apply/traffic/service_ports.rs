@@ -6,11 +6,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use spec::app::App;
 
 use crate::model::apps::definition_changes::{ChangeKind, compare};
 use crate::model::{PutApp, RefusalReason, SERVICE_PORTS, State};
+use crate::past::OldRule;
 
 /// Returns the definitions of a change with their service ports assigned. An app first gets back the ports
 /// that it had; after that the lowest port that is neither in the state nor in the change.
@@ -29,7 +29,7 @@ pub(in crate::apply) fn assign(
     if !apps.iter().any(|app| wants_ports(app)) {
         return Ok(apps);
     }
-    let may_lack_ports = state.feature_level().since_0_3();
+    let may_lack_ports = !state.follows(OldRule::ServicePortsForAll);
     let named = apps.iter().flat_map(|app| service_ports(app)).collect();
     let mut free = free_ports(state, range, named);
     for app in apps.iter_mut().filter(|app| wants_ports(app)) {
@@ -63,7 +63,7 @@ fn wants_ports(app: &App) -> bool {
 
 /// Returns the ports of the range that the app had and that its new definition does not name.
 fn former_ports(app: &App, original: &App, range: &RangeInclusive<u16>) -> VecDeque<u16> {
-    let named: BTreeSet<u16> = service_ports(app).cold_collect();
+    let named: BTreeSet<u16> = service_ports(app).collect();
     service_ports(original).filter(|port| range.contains(port) && !named.contains(port)).collect()
 }
 

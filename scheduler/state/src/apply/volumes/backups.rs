@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::time::Timestamp;
 use mutants::Mutant;
 use spec::backups::{BackupSubject, RECENT_SECONDS, has_shrunk};
@@ -13,6 +12,7 @@ use crate::apply::ApplyContext;
 use crate::apply::tasks::reports::truncated;
 use crate::limits::REMOVED_BACKUP_NAMES_MAX;
 use crate::model::{BackupCommand, BackupRecord, BackupResult, Backups, Outcome};
+use crate::past::OldRule;
 
 /// Least time between scheduled checks, whose downloads cost money. Below a day, so that each daily round has one.
 const UPKEEP_SECONDS: u64 = 20 * 3600;
@@ -40,15 +40,15 @@ impl ApplyContext<'_> {
                 backups.scheduled_at = now;
             }
             BackupCommand::BeginRound => {
-                let existing: BTreeSet<_> = self.state.backup_subjects().cold_collect();
-                if self.state.feature_level().since_0_7() {
+                let existing: BTreeSet<_> = self.state.backup_subjects().collect();
+                if !self.state.follows(OldRule::BackupsIgnoreClock) {
                     backups.remember_removed(|key| !self.state.volumes.contains_key(key));
                     if backups.is_round_late(now) {
                         backups.late_round_at = Some(now);
                     }
                 }
 
-                let mut subjects: BTreeSet<_> = self.state.scheduled_backup_subjects().cold_collect();
+                let mut subjects: BTreeSet<_> = self.state.scheduled_backup_subjects().collect();
                 backups.records = backups
                     .records
                     .into_iter()
@@ -74,7 +74,7 @@ impl ApplyContext<'_> {
                 if repository == backups.settings.repository {
                     if let BackupResult::Succeeded { began_at, bytes } = result
                         && subject < BackupSubject::Cluster
-                        && self.state.feature_level().since_0_6()
+                        && !self.state.follows(OldRule::UncomparedBackups)
                     {
                         backups
                             .records

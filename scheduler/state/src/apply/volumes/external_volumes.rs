@@ -7,9 +7,10 @@ use base::ids::{AppId, GroupId};
 use spec::{Violation, Violations};
 
 use crate::apply::apps::dependencies::TargetApps;
-use crate::apply::apps::deploy::ChangedApp;
+use crate::apply::apps::deploy_plan::ChangedApp;
 use crate::model::RefusalReason;
 use crate::model::apps::app_indexes::exclusive_volumes;
+use crate::past::OldRule;
 
 /// Most conflicts that a refusal names. Each app of a change may conflict with all others, and all of them would take gigabytes
 /// on every master. The audit log keeps less than this, so it is the same on masters of releases that name all.
@@ -24,7 +25,7 @@ pub(in crate::apply) fn check(
     changed: &[ChangedApp],
     token_group: &GroupId,
 ) -> Result<(), RefusalReason> {
-    if !target.state.feature_level().since_0_3() {
+    if target.state.follows(OldRule::UncheckedNames) {
         return Ok(());
     }
     let mut added: Vec<(&str, &AppId)> = Vec::new();

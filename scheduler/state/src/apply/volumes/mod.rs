@@ -12,7 +12,6 @@ mod transfers;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, JobId};
 use imbl::OrdMap;
 use mutants::Mutant;
@@ -23,6 +22,7 @@ use spec::wire::TaskState;
 use super::ApplyContext;
 use super::tasks::task_endings::Ending;
 use crate::model::{AppEntry, Outcome, Presence, ReplicaRole, State, Task, VolumeClaim, VolumeCopies};
+use crate::past::OldRule;
 
 /// The volumes with which the placements of one command can still start tasks of an app. Finding them reads all claims of
 /// the app.
@@ -120,7 +120,7 @@ impl ApplyContext<'_> {
         if claim.job_key.is_some() {
             // The task reserves the rest itself. A job may change the sizes from run to run.
             claim.reserved = all.minus(&task.app.resources());
-        } else if self.state.feature_level().since_0_4() {
+        } else if !self.state.follows(OldRule::FixedSizeWithVolumes) {
             claim.reserved = claim.reserved.zip(&all, u64::max);
         } else {
             claim.reserved.disk_mib = all.disk_mib;
@@ -162,7 +162,8 @@ impl ApplyContext<'_> {
         if claim.is_released || !is_needed || mutants::is_enabled(Mutant::ForgetVolumes) {
             return self.release_volumes(&key, Disposal::SetAside);
         }
-        let entry = self.state.app_of(&task.id).filter(|_| self.state.feature_level().since_0_4());
+        let entry =
+            self.state.app_of(&task.id).filter(|_| !self.state.follows(OldRule::FixedSizeWithVolumes));
         let wanted = entry.map_or(claim.reserved, |entry| entry.app.resources_with_volumes());
         // An evicted instance keeps only the room of its volumes, and waits for the rest.
         let volumes = task.app.resources_with_volumes().minus(&task.app.resources());
@@ -176,7 +177,7 @@ impl ApplyContext<'_> {
     pub(super) fn release_volumes(&mut self, key: &VolumeKey, disposal: Disposal) {
         let Some(claim) = self.state.volumes.get(key) else { return };
         let is_wiped = disposal == Disposal::Wipe || claim.is_released && !claim.keeps_data;
-        let keeps_data = !is_wiped && self.state.feature_level().since_0_5();
+        let keeps_data = !is_wiped && !self.state.follows(OldRule::LeftCopiesAreDeleted);
         if self.state.tasks.contains_key(&claim.task) {
             if let Some(claim) = self.state.volumes.get_mut(key).map(Arc::make_mut) {
                 claim.is_released = true;
@@ -190,7 +191,7 @@ impl ApplyContext<'_> {
     /// Deletes the copy in use, and those that have nothing else. A person who wipes what a bad restore has left would not expect
     /// to lose the data from before it.
     fn wipe(&mut self, claim: &VolumeClaim) {
-        let is_careful = self.state.feature_level().since_0_6();
+        let is_careful = !self.state.follows(OldRule::ProtectionEndsWithApp);
         // Its backup can no longer be made, so everything is set aside instead.
         if is_careful && self.state.is_backup_queued(claim) {
             return;
@@ -224,10 +225,10 @@ impl ApplyContext<'_> {
     /// Notes in the volumes of an app that is about to change or go how they are protected and connected, so that this outlasts the
     /// definition.
     pub(super) fn keep_protection(&mut self, app: &AppId, fate: AppFate, is_rollback: bool) {
-        let has_volumes = !self.state.volumes.is_empty() && self.state.feature_level().since_0_6();
+        let has_volumes =
+            !self.state.volumes.is_empty() && !self.state.follows(OldRule::ProtectionEndsWithApp);
         let Some(entry) = self.state.app(app).filter(|_| has_volumes) else { return };
-        let shared =
-            self.state.shared_claims(&entry.app).map(|claim| claim.key()).cold_collect::<BTreeSet<_>>();
+        let shared = self.state.shared_claims(&entry.app).map(|claim| claim.key()).collect::<BTreeSet<_>>();
         let claims = self.state.shared_claims(&entry.app).chain(self.state.volume_claims(app));
         for claim in claims.cloned().collect::<Vec<_>>() {
             let mut kept = VolumeClaim::clone(&claim);

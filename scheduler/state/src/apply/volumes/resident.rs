@@ -8,10 +8,11 @@ use base::ids::AgentId;
 use spec::app::{App, DeclaredPort, HostPort, Volume};
 use spec::{Resources, Violation, Violations};
 
-use crate::apply::apps::deploy::ChangedApp;
+use crate::apply::apps::deploy_plan::ChangedApp;
 use crate::feasibility::ResourceKind;
 use crate::model::apps::definition_changes::ChangeKind;
 use crate::model::{RefusalReason, State};
+use crate::past::OldRule;
 
 const VOLUMES: &str = "Persistent volumes can not be changed!";
 const RESOURCES: &str = "Services with persistent volumes configured may not change resource requirements. \
@@ -94,7 +95,7 @@ pub(in crate::apply) fn is_resized(changed: &ChangedApp) -> bool {
 /// be corrected. Marathon refuses that, too.
 fn has_never_started(state: &State, changed: &ChangedApp) -> bool {
     let id = &changed.app.id;
-    state.feature_level().since_0_3()
+    !state.follows(OldRule::UnwatchedReleases)
         && changed.stable_version.is_none()
         && state.tasks_of(id).next().is_none()
         && state.volume_claims(id).next().is_none()

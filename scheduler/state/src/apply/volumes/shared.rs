@@ -10,6 +10,7 @@ use spec::task::volumes::VolumeKey;
 use super::Disposal;
 use crate::apply::ApplyContext;
 use crate::model::{Task, VolumeClaim, VolumeCopies, VolumeRefusal};
+use crate::past::OldRule;
 
 /// Returns a path in the group of a volume, so that the tokens of that group see it.
 fn owner_of(id: &str) -> Option<AppId> {
@@ -71,7 +72,8 @@ impl ApplyContext<'_> {
 
     /// Follows the removal of a task. Volumes with which no task has run are given up, since another agent may do better.
     pub(super) fn leave_shared_volumes(&mut self, task: &Task, has_run: bool, is_gone: bool) {
-        let may_have_run = (is_gone || task.is_unreachable()) && self.state.feature_level().since_0_6();
+        let may_have_run =
+            (is_gone || task.is_unreachable()) && !self.state.follows(OldRule::UnconfirmedMeansEmpty);
         let claims = self.mounted_claims(task);
         for mut claim in claims.iter().cloned() {
             claim.has_data |= has_run;

@@ -11,6 +11,7 @@ use crate::model::{
     BackupRecovery, ImageTag, Outcome, PushedImage, RefusalReason, SaveTree, SavedFiles, StoreCommand,
     StoreRefusal, TREE_COPIES, TreeRecord,
 };
+use crate::past::OldRule;
 
 impl ApplyContext<'_> {
     pub(in crate::apply) fn apply_store_command(
@@ -80,7 +81,7 @@ impl ApplyContext<'_> {
     pub(in crate::apply) fn restore_uploads_of(&mut self, agent: &AgentId) {
         let state = &mut *self.state;
         // The restore of a whole cluster has named its snapshot.
-        if !state.feature_level().since_0_7() || state.is_of_lost_cluster(agent) {
+        if state.follows(OldRule::VolumesGoWithAgent) || state.is_of_lost_cluster(agent) {
             return;
         }
         let has_left_any =
@@ -107,7 +108,7 @@ impl ApplyContext<'_> {
         let SaveTree { key, bytes, holders, mut files, .. } = save;
         self.leave_out_overtaken(&mut files);
         let latest = self.state.superseded_by(&files).map(|(key, _, before)| (key.clone(), before.clone()));
-        if files.is_checkpoint && self.state.feature_level().since_0_6() {
+        if files.is_checkpoint && !self.state.follows(OldRule::UnorderedCheckpoints) {
             files.generation =
                 latest.as_ref().map_or(1, |(_, before)| before.generation.max(1).saturating_add(1));
         }

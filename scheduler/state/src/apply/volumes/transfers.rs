@@ -6,15 +6,12 @@ use base::ids::{AgentId, TaskId};
 
 use crate::apply::ApplyContext;
 use crate::apply::tasks::reports::truncated;
-use crate::feasibility::speaks;
 use crate::limits::{FORMER_VOLUME_COPIES_MAX, PREVIOUS_VOLUME_COPIES_MAX};
 use crate::model::{
     FormerCopy, Goal, KillReason, Outcome, RefusalReason, Task, VolumeClaim, VolumeCommand, VolumeCopy,
     VolumeRefusal, VolumeStep, VolumeTransfer, VolumeTransferKind,
 };
-
-/// The first version of the protocol in which the source of a move sends everything in a volume.
-const EXACT_COPIES_SINCE: u16 = 10;
+use crate::past::OldRule;
 
 impl ApplyContext<'_> {
     pub(in crate::apply) fn apply_volume_command(
@@ -119,10 +116,7 @@ impl ApplyContext<'_> {
                     self.state.per_agent.contains_key(app)
                         && self.state.agents_with_claims(app).contains(&agent)
                 };
-                if kind == VolumeTransferKind::Move
-                    && self.state.feature_level().since_0_5()
-                    && claim.task.app().is_some_and(has_own)
-                {
+                if kind == VolumeTransferKind::Move && claim.task.app().is_some_and(has_own) {
                     return Err(VolumeRefusal::OnePerAgent);
                 }
                 let mirror = self
@@ -184,15 +178,16 @@ impl ApplyContext<'_> {
         let claim = self.state.volumes.get(&claim.key()).cloned().ok_or(VolumeRefusal::NoVolume)?;
         let mut claim = Arc::unwrap_or_clone(claim);
         // A volume that is filled before its first task has nothing to go back to.
-        let level = self.state.feature_level();
-        let skips_empty = if claim.shared_id().is_some() { level.since_0_5() } else { level.since_0_6() };
-        if claim.has_data || !skips_empty {
+        let keeps_empty = match claim.shared_id() {
+            Some(_) => OldRule::SharedVolumesMoveAlone,
+            None => OldRule::UnconfirmedMeansEmpty,
+        };
+        if claim.has_data || self.state.follows(keeps_empty) {
             claim.copies.previous.push(claim.current_copy());
         }
-        // Older agents leave out extended attributes and special files.
         let source = self.state.agents.get(&claim.agent);
         let is_exact = transfer.kind == VolumeTransferKind::Move
-            && source.is_some_and(|agent| speaks(&agent.info.version, EXACT_COPIES_SINCE));
+            && source.is_some_and(|agent| !agent.follows(OldRule::InexactCopies));
         if transfer.kind == VolumeTransferKind::Failover {
             let mirror = &mut claim.copies.mirror;
             mirror.lost_period = mirror.latest.as_ref().map(|latest| [latest.taken_at, self.state.now]);
@@ -215,7 +210,7 @@ impl ApplyContext<'_> {
     /// Has the next task use another copy. What its agent cannot reserve now, that task waits for. `is_exact`: it has all that
     /// the current one has.
     fn use_copy(&self, claim: &mut VolumeClaim, copy: VolumeCopy, is_exact: bool) {
-        if self.state.feature_level().since_0_5() {
+        if !self.state.follows(OldRule::LeftCopiesAreDeleted) {
             // The next snapshot would overwrite what may be the last copy of the data from before.
             let replaces_data = !is_exact && !mutants::is_enabled(mutants::Mutant::OverwriteMirror);
             if replaces_data || claim.copies.mirror.copies().any(|mirror| mirror.agent == copy.agent) {
@@ -250,9 +245,9 @@ impl ApplyContext<'_> {
         }
     }
 
-    /// Follows the end of a copy's use. Since 0.5 it stays on its agent, which sets it aside.
+    /// Follows the end of a copy's use. It stays on its agent, which sets it aside.
     pub(super) fn leave_copy(&mut self, claim: &VolumeClaim, copy: &VolumeCopy) {
-        if !self.state.feature_level().since_0_5() {
+        if self.state.follows(OldRule::LeftCopiesAreDeleted) {
             self.delete_copy(claim, copy);
         }
     }

@@ -14,7 +14,8 @@ mod store;
 pub use chunks::{CHUNK_BYTES_MAX, ChunkEncoder};
 pub use chunks::{chunks_to_records, records_to_chunks};
 
-use crate::model::{FeatureLevel, State, UnreleasedLevel};
+use crate::model::State;
+use crate::past::UnreleasedLevel;
 
 /// The reason why a snapshot cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,7 +26,7 @@ pub enum SnapshotError {
     /// The snapshot was written by a newer version.
     #[error("snapshot has format {0}, which this version does not know: upgrade this master")]
     Format(u16),
-    /// The snapshot was written by a development build, or one of its masters is of such a build.
+    /// The snapshot was written by a development build.
     #[error(transparent)]
     Unreleased(#[from] UnreleasedLevel),
     /// A chunk has a wrong checksum or a wrong number.
@@ -43,14 +44,9 @@ impl State {
     /// Returns the state as chunks of at most [`CHUNK_BYTES_MAX`] in a format that all masters read. Chunks
     /// are encoded on demand from a clone of the state, which is cheap, so that `apply` can go on meanwhile.
     pub fn snapshot(&self) -> ChunkEncoder {
-        self.snapshot_in(self.feature_level())
-    }
-
-    /// Returns the state as chunks in the format of this level.
-    pub(crate) fn snapshot_in(&self, level: FeatureLevel) -> ChunkEncoder {
         ChunkEncoder::new(
-            records::snapshot_records(self, level).map(move |record| record.encode(level)),
-            level,
+            records::snapshot_records(self).map(|record| record.encode()),
+            self.feature_level().written(),
         )
     }
 

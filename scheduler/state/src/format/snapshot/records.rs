@@ -30,6 +30,7 @@ use crate::model::{
     Originals, Presence, QueueCounters, Release, RootChange, Run, RunInfo, ScaleDecision, Scheduling, State,
     StopReason, Task, TaskFailure, TaskInputs, TrustStore, Versions, VolumeClaim,
 };
+use crate::past::LastFailureRecord;
 
 /// One record. Records are written in this order, as many of each kind as the header says.
 #[derive(Serialize, Deserialize)]
@@ -47,7 +48,7 @@ pub(super) enum SnapshotRecord {
     /// Keeps the numbers of the records after it.
     Unused(NoRecord),
     Run(Box<RunRecord>),
-    /// Written after the headers from [`FeatureLevel::LEVEL_15`] on.
+    /// Written after the headers.
     Groups(GroupsRecord),
     /// Written after the apps, as many as the groups' record says.
     RootChange(RootChangeRecord),
@@ -93,21 +94,17 @@ const RECORD_BYTES_TYPICAL: usize = 256;
 
 impl SnapshotRecord {
     /// Returns the encoded record: its number, then its fields in order.
-    pub(super) fn encode(&self, format: FeatureLevel) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(RECORD_BYTES_TYPICAL);
         let written = match self {
-            Self::Agent(AgentRecord { id, info, presence, since, more }) if format.since_0_3() => {
+            Self::Agent(AgentRecord { id, info, presence, since, more }) => {
                 put(&(AGENT, id, presence, since), &mut out)
                     .and_then(|()| info.put_fields(&mut out))
                     .and_then(|()| more.put_fields(&mut out))
             }
-            Self::Task(task) if format.since_0_3() => {
-                put(&TASK, &mut out).and_then(|()| task.put_fields(&mut out))
-            }
-            Self::App(app) if format.since_0_3() => {
-                put(&APP, &mut out).and_then(|()| app.put_fields(&mut out))
-            }
-            Self::Deployment(deployment) if format.since_0_3() => {
+            Self::Task(task) => put(&TASK, &mut out).and_then(|()| task.put_fields(&mut out)),
+            Self::App(app) => put(&APP, &mut out).and_then(|()| app.put_fields(&mut out)),
+            Self::Deployment(deployment) => {
                 put(&DEPLOYMENT, &mut out).and_then(|()| deployment.put_fields(&mut out))
             }
             _ => put(self, &mut out),
@@ -118,7 +115,7 @@ impl SnapshotRecord {
 
     /// Decodes a record, and returns the bytes after it.
     pub(super) fn decode(bytes: &[u8], format: FeatureLevel) -> Result<(Self, &[u8]), Error> {
-        let (tagged, mut rest) = (format.since_0_3(), bytes);
+        let (tagged, mut rest) = (!format.is_untagged(), bytes);
         match take(&mut rest)? {
             AGENT if tagged => {
                 let (id, presence, since) = take(&mut rest)?;
@@ -253,7 +250,7 @@ pub(super) struct AppRecord {
     pub(super) versions: Vec<Definition>,
     pub(super) delay: Option<(u64, Timestamp)>,
     pub(super) pending_restarts: Vec<(Uuid, u32)>,
-    /// Only in formats before [`FeatureLevel::LEVEL_15`]; later ones have `failures`.
+    /// Only in untagged snapshots; later ones have `failures`.
     pub(super) last_failure: Option<LastFailureRecord>,
     #[serde(skip)]
     pub(super) stable: Option<Timestamp>,
@@ -298,6 +295,8 @@ pub(super) struct AppRecord {
     pub(super) scheduled_runs: Option<crate::model::ScheduledRuns>,
     #[serde(skip)]
     pub(super) forced_stop: Option<crate::model::ForcedStop>,
+    #[serde(skip)]
+    pub(super) rejected: Vec<crate::model::RejectedConfig>,
 }
 
 base::tagged_fields!(AppRecord {
@@ -327,18 +326,8 @@ base::tagged_fields!(AppRecord {
     34 was_behind_traefik = false;
     35 scheduled_runs = None;
     36 forced_stop = None;
+    37 rejected = Vec::new();
 });
-
-#[derive(PartialEq, Serialize, Deserialize)]
-pub(super) struct LastFailureRecord {
-    task: TaskId,
-    host: String,
-    agent: AgentId,
-    message: String,
-    state: TaskState,
-    at: Timestamp,
-    version: Timestamp,
-}
 
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct FailureRecord {
@@ -518,10 +507,7 @@ pub(super) enum Original {
 }
 
 /// Returns all records of a state, created on demand.
-pub(super) fn snapshot_records(
-    state: &State,
-    format: FeatureLevel,
-) -> impl Iterator<Item = SnapshotRecord> + Send + use<> {
+pub(super) fn snapshot_records(state: &State) -> impl Iterator<Item = SnapshotRecord> + Send + use<> {
     let State { agents, apps, root_changes, jobs, runs, tasks, deployments, .. } = state.clone();
     let (kept, kept_too) = (apps.clone(), apps.clone());
     let header = std::iter::once(SnapshotRecord::Header(SnapshotHeader::of(state)));
@@ -529,12 +515,11 @@ pub(super) fn snapshot_records(
     let routing = state.routing.clone();
     let apps = apps
         .into_iter()
-        .map(move |(id, entry)| SnapshotRecord::App(AppRecord::of(&entry, routing.claimed_at(&id), format)));
-    let since_0_3 = format.since_0_3();
-    let groups = since_0_3.then(|| SnapshotRecord::Groups(GroupsRecord::of(state, format)));
-    let root_changes = root_changes.into_iter().filter(move |_| since_0_3);
+        .map(move |(id, entry)| SnapshotRecord::App(AppRecord::of(&entry, routing.claimed_at(&id))));
+    let groups = [SnapshotRecord::Groups(GroupsRecord::of(state))];
     let root_changes = root_changes
-        .map(move |one| SnapshotRecord::RootChange(RootChangeRecord::of(&one, &kept_too, format)));
+        .into_iter()
+        .map(move |one| SnapshotRecord::RootChange(RootChangeRecord::of(&one, &kept_too)));
     let job_header = JobHeader { jobs: jobs.len() as u64, runs: runs.len() as u64 };
     let job_header = Some(job_header).filter(|header| *header != JobHeader::default());
     let (definitions, mut previous) = (jobs.clone(), None::<Arc<Run>>);
@@ -544,13 +529,13 @@ pub(super) fn snapshot_records(
         SnapshotRecord::Run(record.into())
     });
     let jobs = jobs.into_iter().map(|(_, job)| SnapshotRecord::Job(job)).chain(runs);
-    let tasks = tasks.into_iter().map(move |(_, task)| SnapshotRecord::Task(TaskRecord::of(&task, format)));
+    let tasks = tasks.into_iter().map(move |(_, task)| SnapshotRecord::Task(TaskRecord::of(&task)));
     let deployments = deployments.into_iter();
-    let deployments = deployments
-        .map(move |(_, one)| SnapshotRecord::Deployment(DeploymentRecord::of(&one, &kept, format)));
+    let deployments =
+        deployments.map(move |(_, one)| SnapshotRecord::Deployment(DeploymentRecord::of(&one, &kept)));
     let masters = std::iter::once(SnapshotRecord::Masters(MastersRecord::of(state)));
-    let trust = Some(state.trust.clone()).filter(|trust| since_0_3 && **trust != TrustStore::default());
-    let access = Some(state.access.clone()).filter(|_| since_0_3).into_iter().flat_map(access_records);
+    let trust = Some(state.trust.clone()).filter(|trust| **trust != TrustStore::default());
+    let access = access_records(state.access.clone());
     let headers = header.chain(masters).chain(trust.map(SnapshotRecord::Trust));
     let headers = headers.chain(access.map(SnapshotRecord::Access));
     let headers = headers.chain(certificates::records(&state.certificates).map(SnapshotRecord::Certificates));
@@ -560,7 +545,7 @@ pub(super) fn snapshot_records(
     let releases =
         state.group_releases.clone().into_iter().map(|(id, all)| SnapshotRecord::Releases(id, all));
     let expiries = state.expiries.clone().into_iter().map(|(id, expiry)| SnapshotRecord::Expiry(id, expiry));
-    let usage = format.since_0_5().then(|| state.usage.clone()).into_iter().flatten();
+    let usage = state.usage.clone().into_iter();
     let headers = headers.chain(usage.map(|(account, days)| SnapshotRecord::Usage(account, days)));
     let past_runs = state.history.clone().into_records();
     let headers = headers.chain(past_runs.map(|(serial, run)| SnapshotRecord::PastRun(serial, run.into())));
@@ -616,14 +601,14 @@ impl MastersRecord {
 }
 
 impl GroupsRecord {
-    fn of(state: &State, format: FeatureLevel) -> Self {
+    fn of(state: &State) -> Self {
         Self {
             groups: state.groups.values().map(|group| Group::clone(group)).collect(),
             apply_sets: state.apply_sets.iter().map(|(path, name)| (path.clone(), name.clone())).collect(),
             root_changes: state.root_changes.len() as u64,
             queue_counters: state.queue_counters,
             last_run_number: state.last_run_number,
-            accounts: if format.since_0_5() { state.usage.len() } else { 0 },
+            accounts: state.usage.len(),
             mirror_defaults: state.mirror_defaults.clone().into_iter().collect(),
             machines: state.machines.records.clone().into_iter().collect(),
             open_doors: state.machines.open_doors.to_vec(),
@@ -634,10 +619,10 @@ impl GroupsRecord {
 }
 
 impl RootChangeRecord {
-    fn of(change: &RootChange, apps: &OrdMap<AppId, Arc<AppEntry>>, format: FeatureLevel) -> Self {
+    fn of(change: &RootChange, apps: &OrdMap<AppId, Arc<AppEntry>>) -> Self {
         Self {
             before: change.before,
-            apps: original_records(&change.apps, apps, format),
+            apps: original_records(&change.apps, apps),
             groups: group_records(&change.groups),
             bytes: change.bytes,
         }
@@ -648,14 +633,10 @@ fn group_records(groups: &GroupOriginals) -> Vec<(GroupId, Option<Group>)> {
     groups.iter().map(|(id, group)| (id.clone(), group.as_deref().cloned())).collect()
 }
 
-fn original_records(
-    originals: &Originals,
-    apps: &OrdMap<AppId, Arc<AppEntry>>,
-    format: FeatureLevel,
-) -> Vec<(AppId, Original)> {
+fn original_records(originals: &Originals, apps: &OrdMap<AppId, Arc<AppEntry>>) -> Vec<(AppId, Original)> {
     let record = |(id, original): &(AppId, Option<KeptVersion>)| {
         let kept = apps.get(id).map(|entry| &entry.versions);
-        (id.clone(), Original::of(original.as_ref(), kept, format))
+        (id.clone(), Original::of(original.as_ref(), kept))
     };
     originals.iter().map(record).collect()
 }
@@ -689,25 +670,23 @@ impl AgentRecord {
 }
 
 impl AppRecord {
-    fn of(entry: &AppEntry, claimed_at: ClaimTimes, format: FeatureLevel) -> Self {
-        let has_list = format.since_0_3();
-        let last_failure = entry.last_failure().filter(|_| !has_list);
-        let failures = entry.failures.iter().filter(|_| has_list);
+    fn of(entry: &AppEntry, claimed_at: ClaimTimes) -> Self {
+        let failures = entry.failures.iter();
         let has_faults = entry.failures.iter().any(|failure| failure.reported_fault.is_some());
         let has_containers = entry.failures.iter().any(|failure| failure.container.is_some());
         let (newest, earlier) = entry.versions.kept();
-        let earlier = earlier.map(|definition| Definition::of_kept(definition, format));
+        let earlier = earlier.map(Definition::of_kept);
         Self {
             current: entry.app.version,
             is_removed: entry.is_removed,
-            versions: earlier.chain(newest.map(|app| Definition::of(app, format))).collect(),
+            versions: earlier.chain(newest.map(Definition::of)).collect(),
             delay: entry.delay.map(|delay| (delay.millis, delay.since)),
             pending_restarts: entry
                 .pending_restarts
                 .iter()
                 .map(|pending| (pending.uuid, pending.incarnation))
                 .collect(),
-            last_failure: last_failure.map(|failure| LastFailureRecord::of(failure)),
+            last_failure: None,
             stable: entry.stable_version,
             faults: failures.clone().filter(|_| has_faults).map(|failure| failure.reported_fault).collect(),
             containers: failures.clone().filter(|_| has_containers).map(|it| it.container.clone()).collect(),
@@ -719,23 +698,17 @@ impl AppRecord {
             earlier_stable: entry.earlier_stable.clone(),
             delay_begun_at: entry.delay.map_or_else(Timestamp::default, |delay| delay.begun_at),
             recovered: entry.recovered.clone(),
+            rejected: entry.rejected.clone(),
             partial: entry.partial,
-            inputs: if format.since_0_4() { entry.inputs.clone() } else { Vec::new() },
+            inputs: entry.inputs.clone(),
             served_until: entry.served_until,
-            claimed_at: if format.since_0_4() { claimed_at } else { ClaimTimes::new() },
+            claimed_at,
             evictions: entry.evictions.clone(),
             scale_decisions: entry.scale_decisions.to_vec(),
-            was_behind_traefik: entry.was_behind_traefik && format.since_0_6(),
+            was_behind_traefik: entry.was_behind_traefik,
             scheduled_runs: entry.scheduled_runs.as_deref().copied(),
             forced_stop: entry.forced_stop.as_deref().cloned(),
         }
-    }
-}
-
-impl LastFailureRecord {
-    fn of(failure: &TaskFailure) -> Self {
-        let FailureRecord { task, host, agent, message, state, at, version, .. } = FailureRecord::of(failure);
-        Self { task, host, agent, message, state, at, version }
     }
 }
 
@@ -756,7 +729,7 @@ impl FailureRecord {
 }
 
 impl TaskRecord {
-    fn of(task: &Task, format: FeatureLevel) -> Self {
+    fn of(task: &Task) -> Self {
         Self {
             id: task.id.clone(),
             version: task.app.version,
@@ -784,7 +757,7 @@ impl TaskRecord {
             primary_failure: task.primary_failure().map(str::to_owned),
             memory_kills: task.memory_kills,
             devices: task.devices.to_vec(),
-            image_check: if format.since_0_4() { task.image_check } else { ImageCheck::NotAwaited },
+            image_check: task.image_check,
             checks_passed_at: task.checks_passed_at,
             containers: task.containers().to_vec(),
         }
@@ -820,7 +793,7 @@ impl RunRecord {
 }
 
 impl DeploymentRecord {
-    fn of(deployment: &Deployment, apps: &OrdMap<AppId, Arc<AppEntry>>, format: FeatureLevel) -> Self {
+    fn of(deployment: &Deployment, apps: &OrdMap<AppId, Arc<AppEntry>>) -> Self {
         let reverted = deployment.reverts.as_ref().and_then(|it| it.failure.as_ref());
         let failures = [deployment.failure.as_ref(), reverted];
         Self {
@@ -828,7 +801,7 @@ impl DeploymentRecord {
             version: deployment.version,
             steps: deployment.steps.to_vec(),
             current_step: deployment.current_step as u64,
-            originals: original_records(&deployment.originals, apps, format),
+            originals: original_records(&deployment.originals, apps),
             kill: deployment.kill.to_vec(),
             releases: deployment.releases.to_vec(),
             failure: deployment.failure.as_deref().map(FailureRecord::of),
@@ -847,13 +820,13 @@ impl DeploymentRecord {
 }
 
 impl Original {
-    fn of(original: Option<&KeptVersion>, kept: Option<&Versions>, format: FeatureLevel) -> Self {
+    fn of(original: Option<&KeptVersion>, kept: Option<&Versions>) -> Self {
         match original {
             None => Self::Absent,
             Some(original) if kept.is_some_and(|kept| kept.contains(original)) => {
                 Self::ByVersion(original.version)
             }
-            Some(original) => Self::Inline(Definition::of_kept(&original.definition, format)),
+            Some(original) => Self::Inline(Definition::of_kept(&original.definition)),
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId, InstanceId, JobId, Owner, TaskId};
 use base::time::Timestamp;
 use spec::app::App;
@@ -117,16 +116,16 @@ impl StateRestorer {
             return Err(SnapshotError::Truncated);
         }
         reserve_volumes(&mut state)?;
-        let with_runs: BTreeSet<JobId> = state.runs.keys().map(|run| run.job.clone()).cold_collect();
+        let with_runs: BTreeSet<JobId> = state.runs.keys().map(|run| run.job.clone()).collect();
         with_runs.iter().for_each(|job| state.index_job_use(job));
-        if !format.since_0_3() {
+        if format.is_untagged() {
             state.derive_groups();
         } else if root_changes != Some(state.root_changes.len() as u64) {
             return Err(SnapshotError::Truncated);
         }
-        state.check_released_levels()?;
+
         // The state would lose fields when it is written again.
-        if format.since_0_3() && state.feature_level() < format {
+        if state.feature_level().written() < format {
             return Err(inconsistent("one of its masters does not read its format"));
         }
         Ok(state)
@@ -282,6 +281,7 @@ fn entry(record: AppRecord) -> Result<AppEntry, SnapshotError> {
         stable_version: record.stable,
         earlier_stable: record.earlier_stable,
         recovered: record.recovered,
+        rejected: record.rejected,
         partial: record.partial,
         inputs: record.inputs,
         served_until: record.served_until,

@@ -8,6 +8,7 @@ use base::ids::{AppId, GroupId, TaskId};
 use serde::{Deserialize, Serialize};
 use spec::limits::ID_BYTES_MAX;
 use spec::quota::Quota;
+use spec::wire::firewall::Opening;
 
 use crate::model::{
     AccessTokenRecord, AuditEntry, Command, Deploy, GroupCommand, GroupPolicy, JobCommand, PutApp, Requester,
@@ -40,53 +41,50 @@ pub enum AccessCommand {
     SetQuota { group: GroupId, quota: Option<Quota> },
     /// Protects a group, or ends that.
     SetProtection { group: GroupId, is_protected: bool },
-}
-
-impl AccessCommand {
-    /// Whether it has a pattern of groups, a Unix user, or the history of a secret.
-    pub(in crate::model) fn needs_0_5(&self) -> bool {
-        match self {
-            Self::AddToken { token, .. } => token.group.is_pattern() || token.unix_user.is_some(),
-            Self::SetPolicy { group, .. } => group.is_pattern(),
-            Self::PutSecret { secret, .. } => secret.put_at.is_some() || !secret.earlier.is_empty(),
-            _ => false,
-        }
-    }
+    /// Lists a network or a port for the firewall, or takes it off the list.
+    SetOpening { opening: Opening, is_open: bool },
 }
 
 /// Why a change was refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum AccessRefusal {
     #[error(
-        "There is a token '{0}' already: choose another --name, or revoke it with `clusterctl token revoke {0}`"
+        "There is a token '{0}' already: choose another --name, or revoke it with `clusterctl tokens revoke {0}`"
     )]
     TokenExists(Arc<str>),
-    #[error("There is no token '{0}': `clusterctl token list` shows all")]
+    #[error("There is no token '{0}': `clusterctl tokens list` shows all")]
     NoToken(Arc<str>),
-    #[error("There are {0} access tokens already: revoke some with `clusterctl token revoke`")]
+    #[error("There are {0} access tokens already: revoke some with `clusterctl tokens revoke NAME`")]
     TooManyTokens(usize),
     #[error("Only tokens of the group / can have the role {0}")]
     OnlyForRoot(&'static str),
     #[error(
-        "No administrator has a token yet, and all would be locked out: `clusterctl token create admin` creates one"
+        "No administrator has a token yet, and all would be locked out: `clusterctl tokens create admin` creates one"
     )]
     NoAdministrator,
     #[error("The group {0} has no policy")]
     NoPolicy(GroupId),
     #[error("There are {0} policies already")]
     TooManyPolicies(usize),
-    #[error("The group {0} has no quota: `clusterctl quota list` shows all")]
+    #[error("The group {0} has no quota: `clusterctl quotas list` shows all")]
     NoQuota(GroupId),
     #[error("There are {0} quotas already")]
     TooManyQuotas(usize),
-    #[error("There is no secret '{0}': `clusterctl secret list` shows all")]
+    #[error("There is no secret '{0}': `clusterctl secrets list` shows all")]
     NoSecret(Arc<str>),
     #[error(
         "'{0}' is no name of a secret: use a name such as DB_PASSWORD, or shop/DB_PASSWORD for the group /shop"
     )]
     InvalidSecret(Arc<str>),
-    #[error("There are {0} secrets already: remove some with `clusterctl secret remove`")]
+    #[error("There are {0} secrets already: remove some with `clusterctl secrets remove NAME`")]
     TooManySecrets(usize),
+    #[error(
+        "{0} is not among the entries that an administrator has allowed. To close a published port, take it out of its app"
+    )]
+    NoOpening(Opening),
+    #[error("The firewall has {0} entries already: list wider networks")]
+    TooManyOpenings(usize),
     #[error("The token '{name}' is for the group {group}, and this would change {subject}")]
     OtherGroup { name: Arc<str>, group: GroupId, subject: String },
 }
@@ -150,6 +148,7 @@ impl Command {
             Self::Volume(command) => vec![command.volume.to_string().into()],
             Self::Job(JobCommand::Create { job }) => vec![job.id.as_str().into()],
             Self::Access(AccessCommand::AddToken { name, .. }) => vec![name.clone()],
+            Self::Access(AccessCommand::SetOpening { opening, .. }) => vec![opening.to_string().into()],
             Self::Alert(
                 crate::model::AlertCommand::AddChannel { name, .. }
                 | crate::model::AlertCommand::Silence { subject: name, .. },

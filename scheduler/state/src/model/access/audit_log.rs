@@ -33,6 +33,9 @@ pub struct AuditEntry {
     /// Why the request was refused; `None` if the change was made. `None` also for a change that is made without a command,
     /// since its entry is written before the change.
     pub refusal: Option<String>,
+    /// The [code](crate::RefusalReason::code) of a refusal by `apply`. Masters agree on that, and each words the `refusal` as its
+    /// release does.
+    pub refusal_code: Option<String>,
     /// Number of further refusals at that time that were too many to be recorded.
     pub left_out: u64,
 }
@@ -44,6 +47,7 @@ base::tagged_fields!(AuditEntry {
     4 subjects = Vec::new();
     5 refusal = None;
     6 left_out = 0;
+    7 refusal_code = None;
 });
 base::serde_as_tagged_fields!(AuditEntry);
 
@@ -51,7 +55,15 @@ impl AuditEntry {
     /// Returns an entry that gets its number and its time when it is added.
     pub fn new(by: Requester, refusal: Option<String>) -> Self {
         let refusal = refusal.map(|reason| reason.chars().take(REASON_CHARS_MAX).collect());
-        Self { number: 0, at: Timestamp::default(), by, subjects: Vec::new(), refusal, left_out: 0 }
+        Self {
+            number: 0,
+            at: Timestamp::default(),
+            by,
+            subjects: Vec::new(),
+            refusal,
+            refusal_code: None,
+            left_out: 0,
+        }
     }
 }
 
@@ -202,7 +214,13 @@ impl AuditEntries {
 
 impl PartialEq for AuditEntries {
     fn eq(&self, other: &Self) -> bool {
-        self.len == other.len && self.records().eq(other.records())
+        // The wording of a refusal is no part of the state.
+        let facts = |record| {
+            let entry = read_entry(record);
+            AuditEntry { refusal: entry.refusal.as_ref().map(|_| String::new()), ..entry }
+        };
+        let is_same = |(own, theirs)| own == theirs || facts(own) == facts(theirs);
+        self.len == other.len && self.records().zip(other.records()).all(is_same)
     }
 }
 
@@ -249,6 +267,7 @@ mod tests {
             request,
             wipes: false,
             overrides_protection: false,
+            codes_refusal: false,
         };
         let subjects: Vec<Arc<str>> = vec!["/web".into(); number as usize % 3];
         AuditEntry { number, subjects, ..AuditEntry::new(by, None) }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use base::ids::GroupId;
+use base::ids::{GroupId, Owner};
 use base::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 use keys::TokenHash;
@@ -14,8 +14,10 @@ use serde::{Deserialize, Serialize};
 use spec::policy::{GroupLimits, Policy};
 use spec::quota::Quota;
 use spec::task::registry::{login_secret, registry_of, registry_of_secret};
+use spec::wire::firewall::Opening;
 
 use crate::model::{AuditLog, FormerSecret, State};
+use crate::past::OldRule;
 
 /// The access tokens, policies, secrets and the audit log.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -32,6 +34,8 @@ pub struct Access {
     pub secrets: OrdMap<Arc<str>, Arc<SecretRecord>>,
     /// The groups whose data, passwords and mirrors only a request that says so may touch. A group can be one before it exists.
     pub protected: OrdSet<GroupId>,
+    /// The exceptions from the rule that outsiders reach only what is published.
+    pub openings: OrdSet<Opening>,
     pub audit: AuditLog,
 }
 
@@ -68,7 +72,10 @@ impl Access {
 }
 
 /// What the holder of an access token may do. Each role includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr,
+)]
+#[strum(serialize_all = "lowercase")]
 pub enum AccessRole {
     /// Read everything except the values of variables.
     View,
@@ -86,12 +93,7 @@ impl AccessRole {
 
     /// Returns the name on the command line and in the REST API.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::View => "view",
-            Self::Deploy => "deploy",
-            Self::Operate => "operate",
-            Self::Admin => "admin",
-        }
+        self.into()
     }
 }
 
@@ -182,6 +184,8 @@ pub struct Requester {
     pub wipes: bool,
     /// Whether it may do what a protected group forbids.
     pub overrides_protection: bool,
+    /// Whether the audit log gets the code of a refusal. The leader sets it once all masters store that.
+    pub codes_refusal: bool,
 }
 
 base::tagged_fields!(Requester {
@@ -191,6 +195,7 @@ base::tagged_fields!(Requester {
     4 request = String::new();
     5 wipes = false;
     6 overrides_protection = false;
+    7 codes_refusal = false;
 });
 
 base::serde_as_tagged_fields!(AccessTokenRecord, GroupPolicy, SecretRecord, Requester);
@@ -199,7 +204,7 @@ impl State {
     /// Returns the secret with this name if the app, job or group with that path may have it.
     pub fn secret_for(&self, path: &str, name: &str) -> Option<&Arc<SecretRecord>> {
         let name = name.trim_start_matches('/');
-        let is_login = self.feature_level().since_0_7() && registry_of_secret(name).is_some();
+        let is_login = !self.follows(OldRule::LoginsAreSecrets) && registry_of_secret(name).is_some();
         let secret = self.access.secrets.get(name).filter(|_| !name.ends_with(VARIABLES) && !is_login)?;
         secret_group(name).is_some_and(|group| group.contains(path)).then_some(secret)
     }
@@ -241,4 +246,18 @@ pub fn secret_group(name: &str) -> Option<GroupId> {
     };
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (!last.is_empty() && last.bytes().all(is_valid)).then_some(group)
+}
+
+impl State {
+    /// Returns the group outside of which the priority of an app or a run evicts nothing: the narrowest one whose tokens may
+    /// change it. There is none once an administrator has given it a highest priority.
+    pub fn eviction_scope(&self, owner: &Owner) -> Option<&GroupId> {
+        let path = owner.path();
+        let deployers = self.access.tokens.values().filter(|token| token.role == AccessRole::Deploy);
+        let groups =
+            deployers.map(|token| &token.group).filter(|group| !group.is_root() && group.contains(&path));
+        let narrowest = groups.reduce(|one, other| if one.contains(other.as_str()) { other } else { one })?;
+        let policy = GroupId::parse(&path).map(|own| self.access.policy_in(&own)).unwrap_or_default();
+        policy.max_priority.is_none().then_some(narrowest)
+    }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId};
 use routes::RouteRules;
 use spec::app::routing::{AppRoute, AppRouting};
@@ -40,6 +39,10 @@ fn is_closed(route: &AppRoute) -> bool {
     route.options.rules.as_deref().is_some_and(asks_for_password)
 }
 
+fn only_redirects(route: &AppRoute) -> bool {
+    route.options.rules.as_ref().is_some_and(|rules| rules.redirect.is_some())
+}
+
 impl State {
     /// Returns the protected group around the app, job or volume at `path`.
     pub fn protected_group(&self, path: &str) -> Option<&GroupId> {
@@ -68,7 +71,49 @@ impl State {
         put: impl Iterator<Item = &'a App>,
         removed: &[AppId],
     ) -> Vec<(AppId, String)> {
-        let mut changed: BTreeMap<&AppId, Option<&App>> = put.map(|app| (&app.id, Some(app))).cold_collect();
+        self.routes_losing(asks_for_password, put, removed)
+    }
+
+    /// Says which protection a change would take from an address that goes on being served, or that only gets another name.
+    pub fn lost_protection(&self, put: &[&App], removed: &[AppId]) -> Option<String> {
+        let has_password = |rules: &RouteRules| rules.basic_auth.is_some() || rules.forward_auth.is_some();
+        let first = |has: fn(&RouteRules) -> bool| {
+            self.routes_losing(has, put.iter().copied(), removed).into_iter().next()
+        };
+        if let Some((_, address)) = first(has_password) {
+            return Some(format!("{address} would lose its password"));
+        }
+        if let Some((_, address)) = first(|rules| rules.allow.is_some()) {
+            return Some(format!("{address} would lose its `allow` list"));
+        }
+
+        put.iter().find_map(|app| {
+            let closed = self.public_routes(&app.id).find(|route| is_closed(route))?;
+            let is_new = |route: &&AppRoute| {
+                self.routing.routes_of(&app.id).iter().all(|old| old.address != route.address)
+            };
+            let after = AppRouting::read(app, true).routes;
+            let open = after
+                .iter()
+                .filter(|_| !after.iter().any(is_closed))
+                .filter(is_new)
+                .find(|it| !only_redirects(it))?;
+            Some(format!(
+                "{} would be open to all, in place of the protected {}",
+                open.address, closed.address
+            ))
+        })
+    }
+
+    /// Returns the addresses whose rules have a protection that they would lack after a change.
+    fn routes_losing<'a>(
+        &self,
+        has_protection: fn(&RouteRules) -> bool,
+        put: impl Iterator<Item = &'a App>,
+        removed: &[AppId],
+    ) -> Vec<(AppId, String)> {
+        let is_closed = |route: &AppRoute| route.options.rules.as_deref().is_some_and(has_protection);
+        let mut changed: BTreeMap<&AppId, Option<&App>> = put.map(|app| (&app.id, Some(app))).collect();
         changed.extend(removed.iter().map(|id| (id, None)));
         let of_app = |id: &&'_ AppId| Vec::from_iter(self.public_routes(id).filter(|route| is_closed(route)));
         let closed =
@@ -87,9 +132,9 @@ impl State {
                 other.address.claim() == route.address.claim()
                     && route.address.path().starts_with(other.address.path())
             });
-            covering.max_by_key(|other| other.address.path().len()).is_some_and(|other| {
-                !is_closed(other) && other.options.rules.as_ref().is_none_or(|rules| rules.redirect.is_none())
-            })
+            covering
+                .max_by_key(|other| other.address.path().len())
+                .is_some_and(|other| !is_closed(other) && !only_redirects(other))
         };
         let opened = closed.into_iter().filter(|(app, route)| is_opened(app, route));
         opened.map(|(app, route)| (app.clone(), route.address.to_string())).collect()

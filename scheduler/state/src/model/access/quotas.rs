@@ -120,18 +120,6 @@ impl State {
         self.holdings.capacity
     }
 
-    /// Returns how much more the tasks of an app or a run may hold; [`NO_MAXIMUM`] without quotas. A task needs its
-    /// `resources_with_volumes`.
-    pub fn room_under_maximum(&self, owner: &Owner) -> Resources {
-        if self.quotas().is_empty() {
-            return NO_MAXIMUM;
-        }
-        let path = path_of(owner);
-        let rooms =
-            self.quotas_around(&path).map(|(group, quota)| quota.allowed().minus(&self.held_by(group)));
-        rooms.fold(NO_MAXIMUM, |least, room| least.zip(&room, u64::min))
-    }
-
     /// Returns what the apps in a group hold that have at least this priority: the part of its maximum that work with that
     /// priority gets neither by waiting nor by evicting.
     pub fn held_by_services(&self, group: &GroupId, priority: i32) -> Resources {
@@ -197,12 +185,6 @@ impl State {
             None => self.access.quotas.remove(group),
         };
         tasks.iter().for_each(|task| self.count_holding(task, true));
-    }
-
-    /// Counts all tasks anew, after the quotas were dropped.
-    pub(crate) fn recount_holdings(&mut self) {
-        self.holdings = Holdings { capacity: self.holdings.capacity, ..Holdings::default() };
-        self.tasks.clone().values().for_each(|task| self.count_holding(task, true));
     }
 
     /// Returns the tasks in a group, at any depth.

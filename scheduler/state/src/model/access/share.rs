@@ -54,11 +54,11 @@ impl fmt::Display for ShareRefusal {
         let (what, remedy) = match limit {
             SharedLimit::Deployments => (
                 "running deployments that create apps",
-                "wait for them, or cancel one with `clusterctl deployments --cancel ID`",
+                "wait for them, or cancel one with `clusterctl deployments cancel ID`",
             ),
-            SharedLimit::Secrets => ("secrets", "remove some with `clusterctl secret remove`"),
+            SharedLimit::Secrets => ("secrets", "remove some with `clusterctl secrets remove NAME`"),
             SharedLimit::Trees => ("uploads", "remove apps, jobs or pushed images that are no longer needed"),
-            SharedLimit::Images => ("pushed images", "remove some with `clusterctl images remove`"),
+            SharedLimit::Images => ("pushed images", "remove some with `clusterctl images remove IMAGE`"),
         };
         // A group that has some gets another one as soon as enough of these are gone.
         if *own > 0 {
@@ -93,8 +93,8 @@ mod tests {
             assert_eq!(check(own, used).is_ok(), is_accepted, "{own} of {used}");
         }
         let own = check(50, 50).unwrap_err().to_string();
-        assert!(own.contains("/shop has 50 of at most 100") && own.contains("--cancel ID"), "{own}");
+        assert!(own.contains("/shop has 50 of at most 100") && own.contains("cancel ID"), "{own}");
         let others = check(0, 120).unwrap_err().to_string();
-        assert!(others.contains("ask an administrator") && !others.contains("--cancel"), "{others}");
+        assert!(others.contains("ask an administrator") && !others.contains("cancel"), "{others}");
     }
 }

@@ -247,6 +247,7 @@ fn visible_event(event: &Event, group: &GroupId) -> Option<Event> {
         | Event::SchedulingChanged { .. }
         | Event::AgentForgotten { .. }
         | Event::TimeSetBack
+        | Event::OpeningsChanged
         | Event::MastersChanged => true,
         Event::DeploymentStarted { deployment } => {
             return of(deployment).map(|deployment| Event::DeploymentStarted { deployment });
@@ -293,6 +294,7 @@ impl Access {
             quotas: filtered(visible.quotas, &earlier.quotas, &self.quotas, concerns),
             secrets: filtered(visible.secrets, &earlier.secrets, &self.secrets, has_secret),
             protected: self.protected.iter().filter(|other| concerns(other)).cloned().collect(),
+            openings: self.openings.clone(),
             audit: AuditLog::default(),
         }
     }

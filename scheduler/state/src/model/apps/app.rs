@@ -36,6 +36,8 @@ pub struct AppEntry {
     /// The versions whose tasks had failed again and again, but served again when another version replaced theirs: these
     /// versions are not bad.
     pub recovered: Vec<Timestamp>,
+    /// The configurations that have failed or were rolled back.
+    pub rejected: Vec<crate::model::RejectedConfig>,
     /// A version that became the stable one although it never had all its tasks: a change replaced the first deployment of the
     /// app before that was complete. This version counts as stable only until another one is, and its definition may no longer
     /// be kept.
@@ -88,6 +90,7 @@ impl AppEntry {
             stable_version: None,
             earlier_stable: Vec::new(),
             recovered: Vec::new(),
+            rejected: Vec::new(),
             partial: None,
             inputs: Vec::new(),
             delay: None,
@@ -174,7 +177,7 @@ impl LaunchDelay {
 
     /// Whether a failure at `now` would continue the row of failures that has led to the delay. It would not if the delay ended
     /// longer ago than the longest possible delay takes.
-    pub fn is_unexpired(&self, app: &App, now: Timestamp) -> bool {
+    pub(crate) fn is_unexpired(&self, app: &App, now: Timestamp) -> bool {
         now.millis_since(self.until()) <= u64::from(app.max_launch_delay_seconds) * 1000
     }
 }

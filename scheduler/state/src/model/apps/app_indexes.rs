@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId};
 use imbl::OrdSet;
 use imbl::ordset::DiffItem;
@@ -104,7 +103,7 @@ impl State {
     /// Returns each DNS name that one of `apps` has and another app as well, with both, in order of the other apps: `/shop/api`
     /// and `/api-shop` have the name `api-shop`.
     pub fn apps_with_one_name<'a>(&'a self, apps: &'a [AppId]) -> Vec<(String, &'a AppId, &'a AppId)> {
-        let names: BTreeMap<String, &AppId> = apps.iter().map(|app| (dns_name(app), app)).cold_collect();
+        let names: BTreeMap<String, &AppId> = apps.iter().map(|app| (dns_name(app), app)).collect();
         let shared = names.into_iter().flat_map(|(name, app)| {
             let others = self.apps_by_dns_name.get(&name).filter(move |other| *other != app);
             others.map(move |other| (name.clone(), app, other))

@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::time::Timestamp;
 use spec::app::App;
 
 use crate::model::{AppEntry, State};
+use crate::past::OldRule;
 
 /// Returns the version of the configuration that `app` has in common with outdated tasks, so that a return to it
 /// does not restart them. If there are several (a restart changes only the version), it is the one that `app`
 /// names, as in a revert, or else the latest.
 pub(crate) fn running_config_version(state: &State, entry: &AppEntry, app: &App) -> Option<Timestamp> {
-    if entry.task_summary.outdated == 0 || !state.feature_level().since_0_3() {
+    if entry.task_summary.outdated == 0 || state.follows(OldRule::UnwatchedReleases) {
         return None;
     }
     let outdated = state.tasks_of(&entry.app.id).filter(|task| task.is_wanted_but_outdated(&entry.app));
     let running: BTreeMap<Timestamp, &Arc<App>> =
-        outdated.map(|task| (task.app.config_version(), &task.app)).cold_collect();
+        outdated.map(|task| (task.app.config_version(), &task.app)).collect();
     let is_same = |other: &App| tasks_can_stay(app, other);
     let named = app.version_info.map(|info| info.last_config_change_at);
     if let Some(named) = named.filter(|named| running.get(named).is_some_and(|other| is_same(other))) {

@@ -20,6 +20,7 @@ use spec::limits::ID_SEGMENTS_MAX;
 
 use crate::limits::{GROUP_VERSIONS_BYTES_MAX, GROUP_VERSIONS_MAX};
 use crate::model::{AppEntry, KeptVersion, Originals, State};
+use crate::past::OldRule;
 
 /// A group. New fields are added as tagged fields ([`base::tagged`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,7 +140,7 @@ impl State {
     }
 
     /// Returns the groups in a group, at any depth.
-    pub fn groups_below(&self, group: &str) -> impl Iterator<Item = &Arc<Group>> + use<'_> {
+    pub(crate) fn groups_below(&self, group: &str) -> impl Iterator<Item = &Arc<Group>> + use<'_> {
         below(&self.groups, group).map(|(_, group)| group)
     }
 
@@ -173,25 +174,9 @@ impl State {
         }
     }
 
-    /// Reduces the groups to those that the ids of the apps imply, as masters of earlier feature levels have them.
-    pub(crate) fn derive_groups(&mut self) {
-        self.groups.clear();
-        self.root_changes.clear();
-        self.root_changes_bytes = 0;
-        self.apply_sets.clear();
-        let apps: Vec<AppId> =
-            self.apps.values().filter(|entry| !entry.is_removed).map(|entry| entry.app.id.clone()).collect();
-        apps.iter().for_each(|app| self.add_groups_around(app));
-        let with_groups = self.deployments.values().filter(|deployment| !deployment.groups.is_empty());
-        for mut deployment in with_groups.cloned().collect::<Vec<_>>() {
-            Arc::make_mut(&mut deployment).groups = GroupOriginals::default();
-            self.deployments.insert(deployment.id, deployment);
-        }
-    }
-
     /// Keeps what a change has replaced, definitions of `bytes` in all, and drops the oldest changes beyond the limits.
     pub(crate) fn push_root_change(&mut self, apps: Originals, groups: GroupOriginals, bytes: u64) {
-        if !self.feature_level().since_0_3() {
+        if self.follows(OldRule::ImpliedGroups) {
             return;
         }
         let before = self.root_version;
@@ -203,6 +188,18 @@ impl State {
         {
             self.root_changes_bytes -= self.root_changes.pop_front().map_or(0, |oldest| oldest.bytes);
         }
+    }
+
+    /// Whether this is the version of a change that the state remembers, in the history of the root or of one of these apps.
+    pub fn knows_version(&self, version: Timestamp, apps: &[AppId]) -> bool {
+        let is_of_app = |app: &AppId| {
+            self.app(app).is_some_and(|entry| entry.versions.timestamps().any(|own| own == version))
+                || self.releases_of_group(&GroupId::of_app(app)).iter().any(|it| it.version == version)
+                || self.deployment_of(app).is_some_and(|deployment| deployment.version == version)
+        };
+        version == self.root_version
+            || apps.iter().any(is_of_app)
+            || self.root_changes.iter().any(|change| change.before == version)
     }
 
     /// Returns the versions of the root in which a group existed, as far as they are kept, the newest first.

@@ -80,7 +80,8 @@ pub enum GroupRequest {
 }
 
 /// Why a change of groups was refused, in Marathon's words where it has them.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum GroupRefusal {
     #[error("Group {0} is already created. Use PUT to change this group.")]
     GroupExists(GroupId),

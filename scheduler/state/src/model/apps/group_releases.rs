@@ -1,6 +1,6 @@
 //! The releases of groups: who deployed what, with all definitions of that moment, so that a whole group can go back.
 //!
-//! A change becomes a release if its client asks for that. Every group around its apps records it, under a number of its own. The
+//! A change becomes a release if its client asks for that, or if it changes a Compose project. Every group around its apps records it, under a number of its own. The
 //! releases of the root are only about the apps that are in no other group.
 
 #![allow(missing_docs, reason = "the fields of records say what they are")]
@@ -17,8 +17,8 @@ use spec::limits::RELEASE_TEXT_BYTES_MAX;
 
 use super::definition_changes::{ChangeKind, compare};
 use crate::model::{
-    AppEntry, Deploy, GroupDeploy, GroupRequest, ImageTag, Lifetime, PushedImage, PutApp, ReleaseParts,
-    State, VersionVerdict,
+    AppEntry, Deploy, GroupDeploy, GroupRequest, ImageTag, Lifetime, PushedImage, PutApp, ReleaseFailure,
+    ReleaseParts, State,
 };
 
 /// For so long after an automatic rollback, somebody who asks for one probably means the release that it has taken back.
@@ -40,6 +40,8 @@ pub struct ReleaseNote {
     pub cause: String,
     /// Marks by which a client tells its Git repository from others. Since level 20.
     pub repository: String,
+    /// Whether the client has not asked for a release, and so has sent no checkout. Since level 20.
+    pub is_implicit: bool,
 }
 
 base::tagged_fields!(ReleaseNote {
@@ -51,6 +53,7 @@ base::tagged_fields!(ReleaseNote {
     6 failed_app = None;
     7 cause = String::new();
     8 repository = String::new();
+    9 is_implicit = false;
 });
 
 /// Makes a change a release.
@@ -80,6 +83,8 @@ pub struct GroupRelease {
     pub images: Vec<(ImageTag, PushedImage)>,
     /// The number of the release to which it has rolled back.
     pub returns_to: Option<u64>,
+    /// Why it is bad, once the leader has recorded that. Since level 20.
+    pub failure: Option<ReleaseFailure>,
 }
 
 base::tagged_fields!(GroupRelease {
@@ -92,6 +97,7 @@ base::tagged_fields!(GroupRelease {
     7 jobs = Vec::new();
     8 images = Vec::new();
     9 returns_to = None;
+    10 failure = None;
 });
 base::serde_as_tagged_fields!(ReleaseNote, GroupRelease);
 
@@ -104,6 +110,19 @@ impl GroupRelease {
     /// Whether the masters have made it, to take back a bad one.
     pub fn is_automatic(&self) -> bool {
         *self.by == *Self::AUTO_REVERT
+    }
+
+    /// Returns its number, author and commit, as in "release 7 by ann from 9c4e70f272".
+    pub fn title(&self) -> String {
+        let mut text = format!("release {}", self.number);
+        let author = if self.note.user.is_empty() { &*self.by } else { &self.note.user };
+        if !["", "no token"].contains(&author) {
+            text += &format!(" by {author}");
+        }
+        if !self.note.commit.is_empty() {
+            text += &format!(" from {:.10}", self.note.commit);
+        }
+        text
     }
 
     /// Returns why the masters have made it. Those of 0.6 have only left a message.
@@ -132,7 +151,7 @@ fn explanation(app: &AppId, cause: &str) -> String {
     if cause.contains(app.as_str()) { cause.to_owned() } else { format!("{app} has failed: {cause}") }
 }
 
-fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     let line = text.replace(char::is_control, " ");
     line[..line.floor_char_boundary(RELEASE_TEXT_BYTES_MAX)].to_owned()
 }
@@ -142,13 +161,8 @@ impl State {
     pub fn note_of_rollback(&self, to: Option<u64>, app: &AppId, cause: &str) -> ReleaseNote {
         let to = to.map(|number| format!(" to release {number}")).unwrap_or_default();
         let message = one_line(&format!("Roll back{to}: {}", explanation(app, cause)));
-        let mut note = ReleaseNote { message, ..ReleaseNote::default() };
-
-        if self.feature_level().since_0_7() {
-            note.failed_app = Some(app.clone());
-            note.cause = one_line(cause);
-        }
-        note
+        let failed_app = Some(app.clone());
+        ReleaseNote { message, failed_app, cause: one_line(cause), ..ReleaseNote::default() }
     }
 
     /// Returns the releases of a group, the oldest first.
@@ -242,42 +256,27 @@ impl State {
         put.iter_mut().filter(|_| keeps_passwords).for_each(|put| self.keep_passwords(&mut put.app.0));
         let note =
             ReleaseNote { commit: release.note.commit.clone(), is_dirty: release.note.is_dirty, ..note };
-        let is_whole = self.feature_level().since_0_6();
         Some(GroupDeploy {
             deploy: Deploy { force: true, put, remove, ..Deploy::new(id) },
-            request: if is_whole { GroupRequest::ReturnApps } else { GroupRequest::Apps },
+            request: GroupRequest::ReturnApps,
             address: GroupId::root(),
             if_match: None,
             release: Some(ReleaseRequest { note, lifetime: None }),
             parts: ReleaseParts {
-                returns_to: is_whole.then(|| (group.clone(), release.number)),
+                returns_to: Some((group.clone(), release.number)),
+                takes_back: self.feature_level().reads_newest(),
                 ..ReleaseParts::default()
             },
         })
     }
 
     /// Returns the jobs that a return to this release removes, each before those that it depends on.
-    pub fn jobs_added_since(&self, group: &GroupId, release: &GroupRelease) -> Vec<Arc<Job>> {
+    pub(crate) fn jobs_added_since(&self, group: &GroupId, release: &GroupRelease) -> Vec<Arc<Job>> {
         let latest = self.releases_of_group(group).last().into_iter().flat_map(|last| last.jobs.iter().rev());
         let is_added = |job: &&Arc<Job>| {
             self.jobs.contains_key(&job.id) && release.jobs.iter().all(|it| it.id != job.id)
         };
         latest.filter(is_added).cloned().collect()
-    }
-
-    /// Whether a later release has rolled this one back, and none has returned to it since.
-    pub fn is_rolled_back(&self, group: &GroupId, release: &GroupRelease) -> bool {
-        self.lineage(group).all(|other| other.number != release.number)
-    }
-
-    /// Returns the releases that have led to the present, the latest first. A rollback leads to its target.
-    fn lineage(&self, group: &GroupId) -> impl Iterator<Item = &Arc<GroupRelease>> + use<'_> {
-        let mut next = u64::MAX;
-        self.releases_of_group(group).iter().rev().filter(move |release| {
-            let is_next = release.number <= next;
-            next = release.returns_to.filter(|_| is_next).unwrap_or(next);
-            is_next
-        })
     }
 
     /// Whether a return to this release would change nothing.
@@ -293,37 +292,5 @@ impl State {
             && release.definitions().all(is_same)
             && self.has_jobs_and_images(&release.jobs, &release.images)
             && self.jobs_added_since(group, release).is_empty()
-    }
-
-    /// Whether one of the versions that a release has made is known to have failed.
-    pub fn is_failed_release(&self, release: &GroupRelease, now: Timestamp) -> bool {
-        let changed = release.definitions().filter(|app| app.version == release.version);
-        changed.filter_map(|app| self.app(&app.id)).any(|entry| {
-            self.version_verdicts(entry, now).get(&release.version) == Some(&VersionVerdict::Failed)
-        })
-    }
-
-    /// Returns the release to which a group goes back by default: the last one that differs from the present, and has neither
-    /// failed nor been rolled back.
-    pub fn previous_release(&self, group: &GroupId, now: Timestamp) -> Option<&Arc<GroupRelease>> {
-        let releases = self.releases_of_group(group);
-        let mut failed = releases.to_vec();
-        failed.retain(|release| self.is_failed_release(release, now));
-        // A later release that leaves a failed app as it is has that fault too.
-        let is_sound = |release: &GroupRelease| {
-            release.definitions().all(|app| {
-                failed.iter().all(|failed| failed.version != app.version)
-                    || self.app(&app.id).is_some_and(|entry| {
-                        self.version_verdicts(entry, now).get(&app.version) != Some(&VersionVerdict::Failed)
-                    })
-            })
-        };
-        // A rollback may differ from its target, in the passwords that it has kept.
-        let mut reached = None;
-        self.lineage(group).find(|release| {
-            let is_current = reached == Some(release.number) || self.is_current_release(group, release);
-            reached = release.returns_to.filter(|_| is_current);
-            !is_current && is_sound(release)
-        })
     }
 }

@@ -1,4 +1,7 @@
 //! The budget of an app with `members`: planned stops leave a majority of them serving.
+//!
+//! The control loop, preemption and moves ask it before they stop a task, and `apply` asks again, because they decide apart from
+//! each other.
 
 use std::sync::Arc;
 
@@ -7,6 +10,7 @@ use mutants::Mutant;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ActionKind, AppEntry, Deployment, State, Task, VolumeClaim};
+use crate::past::OldRule;
 
 /// How many members of an app serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -71,7 +75,7 @@ impl State {
 
     /// Returns the apps of a new deployment that have members, none of which serves.
     pub(crate) fn down_members_of(&self, deployment: &Deployment) -> Arc<[AppId]> {
-        if !self.feature_level().since_0_7() {
+        if self.follows(OldRule::MembersUpdateBlindly) {
             return Arc::default();
         }
         let restarted = deployment.actions().filter(|action| action.kind == ActionKind::RestartApplication);
@@ -84,7 +88,7 @@ impl State {
     /// Whether no member of an app served when its update began. Members may be healthy only within a quorum, so such an update has to
     /// reach all of them at once. Any other goes on only while its new members are well.
     pub fn was_down_before(&self, deployment: &Deployment, app: &AppId) -> bool {
-        if self.feature_level().since_0_7() {
+        if !self.follows(OldRule::MembersUpdateBlindly) {
             deployment.down_members.contains(app)
         } else {
             deployment.release(app).is_none()
@@ -96,7 +100,7 @@ impl State {
         let app = &entry.app;
         let is_unproven = |task: &&Arc<Task>| task.is_current(app) && !task.is_available();
         app.members
-            && self.feature_level().since_0_7()
+            && !self.follows(OldRule::MembersUpdateBlindly)
             && !self.was_down_before(deployment, &app.id)
             && entry.differs_from_stable()
             && entry.stable_definition().is_some_and(|stable| stable.instances == app.instances)

@@ -11,6 +11,7 @@ pub(super) mod forced_stop;
 pub(crate) mod group;
 pub(crate) mod group_command;
 pub(crate) mod group_releases;
+pub(crate) mod history;
 pub(super) mod members;
 pub(crate) mod per_agent;
 pub(crate) mod primary;

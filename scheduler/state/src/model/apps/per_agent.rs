@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId};
 use imbl::OrdSet;
 use spec::app::App;
@@ -84,7 +83,7 @@ impl State {
     pub fn misfits<'s>(&'s self, app: &'s App) -> impl Fn(&Agent) -> Option<Reason> + 's {
         let (required, counts) = (self.requirements_of(app), self.task_counts_of(app));
         let claimed: BTreeMap<_, _> =
-            self.volume_claims(&app.id).map(|claim| (&claim.agent, claim.reserved)).cold_collect();
+            self.volume_claims(&app.id).map(|claim| (&claim.agent, claim.reserved)).collect();
         move |agent| {
             let mut without = agent.clone();
             self.tasks_of_on(&app.id, agent)

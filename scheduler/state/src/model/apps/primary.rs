@@ -2,6 +2,10 @@
 //!
 //! It is the one that has last begun to pass, so the last report of a dead machine needs no timeout. This only routes: the app itself
 //! has to keep two primaries from acknowledging writes.
+//!
+//! An agent reports a passing `primaryCheck` among the task's readiness results. `apply` gives each task that begins to pass a
+//! term above all others of its app, and the primary follows from these for DNS and both tables. The network table lists former
+//! primaries, and agents reset the connections to one when it appears there.
 
 use std::sync::Arc;
 

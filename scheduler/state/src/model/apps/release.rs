@@ -21,6 +21,7 @@ use crate::model::{
     ActionKind, AppEntry, Deployment, State, Task, TaskFailure, TaskSummary, healthy_tasks_left_by_strategy,
     max_capacity,
 };
+use crate::past::OldRule;
 
 /// The replacement of the serving tasks of one app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -270,9 +271,9 @@ impl State {
         allowed
     }
 
-    /// Returns the counts that limit the placements of an app. For masters of 0.2 surplus tasks count like others.
+    /// Returns the counts that limit the placements of an app.
     pub(crate) fn counted_tasks(&self, entry: &AppEntry) -> TaskSummary {
-        let starts_beside = self.feature_level().since_0_3();
+        let starts_beside = !self.follows(OldRule::UnwatchedReleases);
         let surplus = if starts_beside { entry.task_summary.surplus } else { 0 };
         TaskSummary { surplus, ..entry.task_summary }
     }
@@ -294,7 +295,7 @@ impl State {
         let effective = self.effective_definition(entry);
         let wanted = effective.instances;
         let is_current = definition.config_version() == app.config_version();
-        let count = if has_canaries && is_current && self.feature_level().since_0_6() {
+        let count = if has_canaries && is_current && !self.follows(OldRule::UncountedCanaries) {
             // These tasks never become outdated ones, so they have to count by themselves.
             wanted.saturating_sub(summary.outdated).min(summary.max_placements(app))
         } else if has_canaries {
@@ -334,7 +335,7 @@ impl State {
     /// canary serves until they do.
     fn placements_beside_superseded(&self, entry: &AppEntry, stable: &App) -> u32 {
         let summary = entry.task_summary;
-        if summary.outdated == 0 || !self.feature_level().since_0_7() {
+        if summary.outdated == 0 || self.follows(OldRule::SupersededCanariesFillInstances) {
             return 0;
         }
         let is_stand_in = |task: &&Arc<Task>| task.fills_instance() && self.is_superseded_canary(entry, task);

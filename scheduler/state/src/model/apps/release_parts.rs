@@ -30,6 +30,8 @@ pub struct ReleaseParts {
     pub returns_to: Option<(GroupId, u64)>,
     /// The completed apps among its definitions that run again although they are unchanged. Since level 20.
     pub repeats: Vec<AppId>,
+    /// Whether the apps record the configurations that they leave as rolled back. Since level 20.
+    pub takes_back: bool,
 }
 
 base::tagged_fields!(ReleaseParts {
@@ -38,6 +40,7 @@ base::tagged_fields!(ReleaseParts {
     3 jobs = Vec::new();
     4 returns_to = None;
     5 repeats = Vec::new();
+    6 takes_back = false;
 });
 base::serde_as_tagged_fields!(ReleaseParts);
 
@@ -52,7 +55,7 @@ pub struct FormerSecret {
 
 impl SecretRecord {
     /// Returns the value of this time, if a release has replaced it since.
-    pub fn former_at(&self, at: Timestamp) -> Option<&FormerSecret> {
+    pub(crate) fn former_at(&self, at: Timestamp) -> Option<&FormerSecret> {
         self.former.iter().find(|former| at < former.until)
     }
 

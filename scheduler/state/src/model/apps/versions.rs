@@ -264,7 +264,7 @@ impl Versions {
 
     /// Drops the `count` oldest versions, except those for which `is_run` is true, and the newest one. Calls it once for each of
     /// them, in order.
-    pub fn drop_oldest(&mut self, count: usize, mut is_run: impl FnMut(Timestamp) -> bool) {
+    pub(crate) fn drop_oldest(&mut self, count: usize, mut is_run: impl FnMut(Timestamp) -> bool) {
         let left = count.saturating_sub(self.in_use.len());
         let mut at = 0;
         self.in_use.retain(|one| {

@@ -7,7 +7,8 @@
 //! | partial | the first deployment of the app was replaced before all tasks served, but some did by this version (`AppEntry::partial`) | it is stable only until the next one is |
 //! | bad | another configuration has replaced it within a day, shortly after its tasks had failed again and again, or each of several instances once | it does not work, also if it was stable |
 //! | recovered | it had failed like a bad one, but all its tasks served again when it was replaced (`AppEntry::recovered`) | it is not bad |
-//! | working | it was stable while the app wanted tasks, and is not bad; or it is bad, and a task still serves by it | rollbacks and reverted deployments go back to the last one |
+//! | rejected | its failure or its rollback is recorded ([`history`](super::history)) | it never works again |
+//! | working | it was stable while the app wanted tasks, is not rejected, and is not bad; or it is bad, and a task still serves by it | rollbacks and reverted deployments go back to the last one |
 //!
 //! People see the working versions as `stable`, and as `failed` the bad ones and those whose release a failure has stopped
 //! ([`VersionVerdict`]). An *app* is proven when as many tasks as it wants have served by its current configuration.
@@ -20,7 +21,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::AppId;
 use base::time::Timestamp;
 use spec::app::App;
@@ -29,12 +29,13 @@ use super::definition_changes::{running_config_version, tasks_can_stay};
 use crate::model::{
     AppEntry, AppPhase, Deployment, Goal, KeptVersion, REPEATED_FAILURES_MIN, State, Task, TaskFailure,
 };
+use crate::past::OldRule;
 
 /// Time without a failure after which an app is not in a crash loop any more, in milliseconds.
 const FAILURE_FREE_MILLIS: u64 = 60_000;
 /// Time in use after which a configuration has worked, for whatever reason it is replaced, in milliseconds. Faults of a new one are
 /// seldom noticed later.
-const WORKED_AFTER_MILLIS: u64 = 24 * 60 * 60 * 1000;
+pub(super) const WORKED_AFTER_MILLIS: u64 = 24 * 60 * 60 * 1000;
 /// Time before the replacement of a configuration in which failures of its tasks count against it, in milliseconds.
 const RECENT_FAILURES_MILLIS: u64 = 10 * 60 * 1000;
 
@@ -45,11 +46,13 @@ pub enum VersionVerdict {
     Working,
     /// Its tasks have failed, and it does not work.
     Failed,
+    /// Somebody has gone back to a version before it.
+    RolledBack,
 }
 
 /// The versions that have worked, and what an app goes back to.
 impl State {
-    /// Returns the verdicts on the versions of an app that people see at `now`. The current one is judged as if a change replaced it
+    /// Returns the verdicts on the versions of an app at `now`, whatever became of their releases. The current one is judged as if a change replaced it
     /// now. A version that the next one has only scaled is as bad as that, but has not failed if none of its own tasks has.
     pub fn version_verdicts(&self, entry: &AppEntry, now: Timestamp) -> BTreeMap<Timestamp, VersionVerdict> {
         // A run may fail for reasons of its own, months after its release.
@@ -62,14 +65,23 @@ impl State {
         };
         let bad = entry.bad_versions(now).into_iter().filter(has_failed);
         let failed = bad.chain(self.failed_releases(entry));
-        let mut verdicts: BTreeMap<_, _> =
-            failed.map(|version| (version, VersionVerdict::Failed)).cold_collect();
+        let mut verdicts: BTreeMap<_, _> = failed.map(|version| (version, VersionVerdict::Failed)).collect();
         let is_good = entry.failure_interval(now).is_none() || self.has_recovered(entry, now);
         let current_works = is_good && (entry.was_stable(current) || self.is_fully_deployed(entry, now));
         let earlier = self.working_definitions(entry, now).map(|app| app.version);
         let working = earlier.filter(|version| *version != current).chain(current_works.then_some(current));
         // A bad version works while a task serves by it.
         verdicts.extend(working.map(|version| (version, VersionVerdict::Working)));
+        // Earlier definitions take time to read.
+        if !entry.rejected.is_empty() {
+            for app in entry.versions.iter() {
+                match entry.rejection_of(app.config_version()).map(|rejected| &rejected.failure) {
+                    Some(Some(_)) => drop(verdicts.insert(app.version, VersionVerdict::Failed)),
+                    Some(None) => drop(verdicts.entry(app.version).or_insert(VersionVerdict::RolledBack)),
+                    None => {}
+                }
+            }
+        }
         verdicts
     }
 
@@ -81,13 +93,6 @@ impl State {
         failures.map(|failure| failure.version).filter(move |version| {
             !entry.was_stable(*version) && (is_stopped || *version != entry.app.version)
         })
-    }
-
-    /// Returns the version that a rollback goes back to: the last one that has worked and whose tasks differ from those of the
-    /// current definition.
-    pub fn rollback_target(&self, entry: &AppEntry, now: Timestamp) -> Option<Timestamp> {
-        let mut newest_first = self.working_definitions(entry, now).rev();
-        newest_first.find(|app| self.definition_to_restore(entry, app).is_some()).map(|app| app.version)
     }
 
     /// Returns the definition with which a rollback restores an earlier one; `None` if its tasks would be the same as those of the
@@ -158,7 +163,7 @@ impl State {
         app: &AppId,
         original: Option<&'s KeptVersion>,
     ) -> Option<&'s Arc<App>> {
-        let judges = self.feature_level().since_0_3();
+        let judges = !self.follows(OldRule::UnwatchedReleases);
         let unchanged = original.map(KeptVersion::app);
         let Some((entry, replaced)) = self.app(app).zip(unchanged).filter(|_| judges) else {
             return unchanged;
@@ -182,7 +187,7 @@ impl State {
 
     /// Returns the definitions of an app that work, the oldest first. The current one is judged as if another one had replaced
     /// it at once.
-    fn working_definitions<'s>(
+    pub(super) fn working_definitions<'s>(
         &'s self,
         entry: &'s AppEntry,
         now: Timestamp,
@@ -193,6 +198,7 @@ impl State {
             // The app was started again since it was suspended, if it ever was.
             definition.instances > 0
                 && entry.was_stable(version)
+                && entry.rejection_of(definition.config_version()).is_none()
                 && (!bad.contains(&version) || self.has_served(definition, now))
         })
     }
@@ -219,7 +225,7 @@ impl State {
     /// task that fails has served for that long. It has failed if this is its first task that fails, and no task has served for
     /// that long.
     pub(crate) fn verdict_after_failure(&self, task: &Task, ended_at: Timestamp) -> Option<VersionVerdict> {
-        let entry = self.app_of(&task.id).filter(|_| self.feature_level().since_0_3())?;
+        let entry = self.app_of(&task.id).filter(|_| !self.follows(OldRule::UnwatchedReleases))?;
         if task.is_outdated(&entry.app)
             || task.app.schedule.is_some()
             || !matches!(self.phase(&entry.app.id), AppPhase::Maintained)
@@ -273,7 +279,7 @@ impl State {
 impl State {
     /// Whether the current definition has replaced all others at `now`: as many tasks as wanted have served by it for as long as
     /// new ones are watched, and no other task is wanted.
-    pub fn is_fully_deployed(&self, entry: &AppEntry, now: Timestamp) -> bool {
+    pub(crate) fn is_fully_deployed(&self, entry: &AppEntry, now: Timestamp) -> bool {
         let is_wanted = |task: &&Arc<Task>| matches!(task.goal, Goal::Running | Goal::Restarting);
         let is_served = |task: &Arc<Task>| !task.is_outdated(&entry.app) && task.has_served(now);
         entry.app.instances > 0
@@ -283,7 +289,7 @@ impl State {
     }
 
     /// Whether an app is proven at `now`: as many tasks as it wants have served by its current configuration, each for as long
-    /// as new ones are watched. Clients wait for that after a deployment. Unlike in [`Self::is_fully_deployed`], lost tasks do
+    /// as new ones are watched. Clients wait for that after a deployment. Unlike in `Self::is_fully_deployed`, lost tasks do
     /// not count once others have taken their places, and an app that wants no tasks is proven. Tasks of a crash loop may each
     /// serve for that long, so after failures it takes longer (`AppEntry::may_fail_again`). An app on every agent needs no task
     /// where none fits, but at least one.
@@ -422,8 +428,7 @@ impl AppEntry {
             self.is_fault_of(failure, app) && at.millis_since(failure.at) < RECENT_FAILURES_MILLIS
         };
         let failures: Vec<_> = self.failures.iter().filter(is_counted).collect();
-        let instances =
-            failures.iter().map(|failure| &failure.task.instance).cold_collect::<BTreeSet<_>>().len();
+        let instances = failures.iter().map(|failure| &failure.task.instance).collect::<BTreeSet<_>>().len();
         // A single instance may fail once for any reason.
         let are_many = failures.len() >= REPEATED_FAILURES_MIN
             || app.instances > 1 && instances >= app.instances as usize;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{USAGE_ACCOUNTS_MAX, USAGE_DAYS_MAX};
 use crate::model::{State, Task};
+use crate::past::OldRule;
 
 const DAY_MILLIS: u64 = 24 * 60 * 60 * 1000;
 /// Twice what one task is charged for, so that a clock that is far ahead for a while displaces no true day.
@@ -66,7 +67,7 @@ impl State {
 
     /// Charges a task that was just removed. Its run has not ended yet.
     pub(crate) fn charge(&mut self, task: &Task) {
-        if !self.feature_level().since_0_5() {
+        if self.follows(OldRule::AnonymousRuns) {
             return;
         }
         let mut account = self.account_of(task);

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{JobId, RunId, TaskId, TreeId, TreeKey};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -17,6 +16,7 @@ use crate::model::jobs::elastic::with_size;
 use crate::model::{
     Attempt, EndedRun, JobRefusal, Run, RunInfo, RunRequest, SavedFiles, SavedTree, State, Submitter,
 };
+use crate::past::OldRule;
 
 /// After this many failures without a new checkpoint, one attempt gets the previous one. A single failure may have any cause.
 const FAILURES_BEFORE_PREVIOUS: usize = 2;
@@ -59,7 +59,8 @@ impl State {
     /// Returns the tree whose work a new one includes. With a checkpoint, each attempt has the results of those before it.
     pub(crate) fn superseded_by(&self, new: &SavedFiles) -> Option<SavedTree<'_>> {
         let has_checkpoint = new.is_checkpoint || self.runs.get(&new.run)?.job.checkpoint.is_some();
-        let task = new.tasks.first().filter(|_| has_checkpoint && self.feature_level().since_0_6())?;
+        let task =
+            new.tasks.first().filter(|_| has_checkpoint && !self.follows(OldRule::UnorderedCheckpoints))?;
         self.saved_of_run(&new.run).into_iter().find(|(.., old)| {
             old.is_checkpoint == new.is_checkpoint
                 && !old.is_previous
@@ -125,7 +126,7 @@ impl State {
         let keeps_previous = previous
             .is_some_and(|(key, ..)| is_doubtful || self.own_checkpoint_for(task) == Some(key.tree))
             && !mutants::is_enabled(mutants::Mutant::DropReadableCheckpoint);
-        if keeps_previous || !self.feature_level().since_0_6() { latest } else { previous }
+        if keeps_previous || self.follows(OldRule::UnorderedCheckpoints) { latest } else { previous }
     }
 
     /// Returns the checkpoint directory of a run if no instance has saved anything from it, although the run has ended or has worked
@@ -172,7 +173,7 @@ impl State {
     pub(crate) fn runs_with_checkpoints(&self, job: &JobId) -> BTreeSet<RunId> {
         let kept =
             self.saved_of_job(job).filter(|(_, record, files)| files.is_checkpoint && self.is_kept(record));
-        kept.map(|(.., files)| files.run.clone()).cold_collect()
+        kept.map(|(.., files)| files.run.clone()).collect()
     }
 
     /// Returns the ended run that a request continues: the one that it names, or else the latest of `client` with a checkpoint.
@@ -182,7 +183,7 @@ impl State {
             request.resumed_run.as_ref().filter(|_| !mutants::is_enabled(mutants::Mutant::ResumeLatestRun));
         let is_meant = |run: &RunInfo| match named {
             Some(named) => *named == run.id,
-            None if request.prefers_own_runs => run.submitter.is(client) || run.submitter.name.is_empty(),
+            None if request.belongs_to_client => run.submitter.is(client) || run.submitter.name.is_empty(),
             None => !self.is_colleagues(&run.submitter, client),
         };
         let refuse = |reason| Err(JobRefusal::NotResumable(reason));
@@ -252,7 +253,7 @@ impl State {
         }
         let swapped =
             saved.iter().filter(|(.., files)| files.is_previous && choice == CheckpointChoice::Previous);
-        let swapped = swapped.map(|(.., files)| files.tasks[0].instance).cold_collect::<BTreeSet<_>>();
+        let swapped = swapped.map(|(.., files)| files.tasks[0].instance).collect::<BTreeSet<_>>();
         if choice == CheckpointChoice::Previous && swapped.is_empty() {
             return refuse(format!("the run {} has only its latest checkpoint", last.id));
         }

@@ -78,7 +78,7 @@ impl Run {
     }
 
     /// Returns its definition as it was submitted: an elastic one with its minimum.
-    pub fn submitted_job(&self) -> Arc<Job> {
+    pub(crate) fn submitted_job(&self) -> Arc<Job> {
         match self.elastic_role() {
             Some(role) => with_size(&self.job, *role.range.start()),
             None => self.job.clone(),

@@ -129,7 +129,7 @@ impl Run {
     }
 
     /// Whether a failure restarts only the instance that has failed, whichever role it has.
-    pub fn restarts_alone(&self) -> bool {
+    pub(crate) fn restarts_alone(&self) -> bool {
         self.job.restarts().all(|restart| restart.is_alone())
     }
 
@@ -344,16 +344,21 @@ impl State {
     }
 
     /// Returns the run of the same job that has to end before this one gets places, since instances of both would have the
-    /// same names: one that has places, or else the oldest one.
+    /// same names: one that has places, or else the oldest one. A run that is beside those of others waits only for its submitter's.
     pub fn run_before<'a>(&'a self, run: &'a Run) -> Option<&'a Arc<Run>> {
         let id = &run.info.id;
         // A job may have a thousand runs that wait, and each of them asks.
         let with_places = self.gang_counts.range(RunId::lowest(id.job.clone())..).map(|(other, _)| other);
         let mut with_places = with_places.take_while(|other| other.job == id.job);
-        if let Some(other) = with_places.find(|other| *other != id) {
-            return self.runs.get(other);
+        let is_in_turn = |other: &Run| {
+            !(run.info.is_beside || other.info.is_beside) || other.info.submitter.is(&run.info.submitter)
+        };
+        if let Some(other) =
+            with_places.find_map(|other| self.runs.get(other).filter(|it| other != id && is_in_turn(it)))
+        {
+            return Some(other);
         }
-        let oldest = self.runs_of(&id.job).find(|other| other.gang.is_some());
+        let oldest = self.runs_of(&id.job).find(|other| other.gang.is_some() && is_in_turn(other));
         oldest.filter(|oldest| oldest.info.id < *id && !self.gang_counts.contains_key(id))
     }
 

@@ -14,7 +14,6 @@ use std::cmp::Reverse;
 use std::ops::Range;
 use std::sync::Arc;
 
-use base::cold::ColdSort;
 use base::ids::{GroupId, RunId};
 use base::tagged::{Record, UnknownFields, whole_record};
 use base::time::Timestamp;
@@ -29,7 +28,7 @@ use crate::model::{EndedRun, Eviction, RunInfo, State};
 /// Number of old records that go for each new one.
 const EXPIRED_AT_ONCE: usize = 2;
 /// A longer description or label is cut.
-const TEXT_BYTES_MAX: usize = 400;
+pub const RECORDED_TEXT_BYTES: usize = 400;
 
 /// What is remembered of a run after its job has forgotten it.
 #[derive(Clone, Debug, PartialEq)]
@@ -62,7 +61,7 @@ impl RunRecord {
     /// Returns the record of a run that had this definition.
     pub(crate) fn of(run: &EndedRun, job: &Arc<Job>) -> Self {
         let cut = |text: Option<&String>| {
-            text.map_or("", |text| &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]).to_owned()
+            text.map_or("", |text| &text[..text.floor_char_boundary(RECORDED_TEXT_BYTES)]).to_owned()
         };
         Self {
             run: EndedRun { info: shortened(&run.info), job: None, ..*run },
@@ -78,11 +77,11 @@ impl RunRecord {
 /// Leaves out of a run what may be large, and what other groups are named in.
 fn shortened(info: &RunInfo) -> RunInfo {
     let mut attempts = Vec::from_iter(info.attempts.iter().cloned().enumerate());
-    attempts.cold_sort_by_key(|(_, attempt)| {
+    attempts.sort_by_key(|(_, attempt)| {
         (attempt.state == TaskState::Finished, Reverse(attempt.used.map(|used| used.peak_bytes)))
     });
     attempts.truncate(RECORDED_TASKS_MAX);
-    attempts.cold_sort_by_key(|(position, _)| *position);
+    attempts.sort_by_key(|(position, _)| *position);
 
     let mut info = info.clone();
     info.attempts = attempts.into_iter().map(|(_, attempt)| attempt).collect();
@@ -268,30 +267,6 @@ impl State {
             && let Some(serial) = self.history.oldest_of_largest_shelf()
         {
             self.history.remove(serial);
-        }
-    }
-
-    /// Drops what 0.7 records of runs unasked, and a master that went back to 0.6 could not read in a snapshot.
-    pub(crate) fn forget_history(&mut self) {
-        let forget = |info: &mut RunInfo| {
-            (info.used, info.own_priority) = (None, None);
-            for attempt in info.attempts.iter_mut().chain(&mut info.failure) {
-                Arc::make_mut(attempt).used = None;
-            }
-        };
-        self.history = RunHistory::default();
-        for id in self.runs.clone().keys() {
-            forget(&mut Arc::make_mut(&mut self.runs[id]).info);
-        }
-        for id in self.jobs.clone().keys() {
-            let entry = Arc::make_mut(&mut self.jobs[id]);
-            entry.changed_at = Timestamp::default();
-            for run in
-                entry.successes.latest.iter_mut().chain(entry.failures.latest.iter_mut()).map(Arc::make_mut)
-            {
-                run.job = None;
-                forget(&mut run.info);
-            }
         }
     }
 

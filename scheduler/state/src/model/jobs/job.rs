@@ -179,6 +179,8 @@ pub struct RunInfo {
     pub most_ranks: u32,
     /// The run whose checkpoint it has taken over.
     pub resumed: Option<RunId>,
+    /// Whether it has roles and runs beside a colleague's run of its job, so that its instances have no DNS names.
+    pub is_beside: bool,
 }
 
 base::tagged_fields!(RunInfo {
@@ -210,6 +212,7 @@ base::tagged_fields!(RunInfo {
     30 sizes = Vector::new();
     31 most_ranks = 0;
     32 resumed = None;
+    33 is_beside = false;
 });
 
 /// A run that has not ended yet.

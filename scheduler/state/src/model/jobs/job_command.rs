@@ -80,8 +80,9 @@ pub struct RunRequest {
     /// What to run, in place of the job as it is saved or the definition of a resumed run. A client sends what it has just saved,
     /// since a colleague may save the same job in between.
     pub definition: Option<Arc<Job>>,
-    /// Whether the run of a revoked token counts as somebody else's when the run to resume or to repeat is chosen.
-    pub prefers_own_runs: bool,
+    /// Whether the runs of others are apart from this one: it doesn't wait for their names, and that of a revoked token is not
+    /// chosen as the run to resume or to repeat.
+    pub belongs_to_client: bool,
 }
 
 base::tagged_fields!(RunRequest {
@@ -93,7 +94,7 @@ base::tagged_fields!(RunRequest {
     6 awaits = AwaitedRuns::default();
     7 resumed_run = None;
     8 definition = None;
-    9 prefers_own_runs = false;
+    9 belongs_to_client = false;
 });
 base::serde_as_tagged_fields!(RunRequest);
 
@@ -112,13 +113,13 @@ impl RunRequest {
             resumed_run: None,
             awaits: AwaitedRuns::default(),
             definition: None,
-            prefers_own_runs: false,
+            belongs_to_client: false,
         }
     }
 }
 
 impl From<RunRequest> for JobCommand {
-    /// Returns the command that masters of 0.3 know, if it can say the same.
+    /// Returns the shorter command, if it can say the same.
     fn from(request: RunRequest) -> Self {
         match request == RunRequest::of(request.job.clone()) {
             true => Self::Start { job: request.job, planned_for: None },
@@ -195,7 +196,8 @@ base::tagged_fields!(InstancePlace {
 base::serde_as_tagged_fields!(InstancePlace);
 
 /// Why a change of jobs was refused, in Metronome's words where it has them.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum JobRefusal {
     #[error("Job with this id already exists")]
     JobExists,

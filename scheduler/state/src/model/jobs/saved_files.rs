@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use crate::limits::{RESULT_BYTES_MAX, RESULT_TREES_MAX};
 use crate::model::{RefusalReason, RunOutcome, State, StoreRefusal, TreeRecord};
+use crate::past::OldRule;
 
 /// What a tree has of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,7 +136,7 @@ impl State {
     }
 
     /// Whether the store still has results or a checkpoint of a run.
-    pub fn has_saved_files(&self, run: &RunId) -> bool {
+    pub(crate) fn has_saved_files(&self, run: &RunId) -> bool {
         self.saved_of_job(&run.job).any(|(_, record, files)| files.run == *run && self.is_kept(record))
     }
 
@@ -159,8 +160,9 @@ impl State {
                     .iter()
                     .any(|results| results.paths == files.paths && !job.job.roles.is_empty())
         };
-        // Since 0.7 the last checkpoint stays in any case, and only the one before it goes with a success.
-        let is_spent = || if self.feature_level().since_0_7() { files.is_previous } else { !is_result() };
+        // The last checkpoint stays in any case, and only the one before it goes with a success.
+        let is_spent =
+            || if !self.follows(OldRule::RunsWithoutHistory) { files.is_previous } else { !is_result() };
         Some(match job.ended_run(&files.run) {
             Some(run) if files.is_checkpoint && run.outcome == RunOutcome::Succeeded && is_spent() => {
                 run.ended_at
@@ -229,7 +231,8 @@ impl State {
         if is_stale && !mutants::is_enabled(mutants::Mutant::AcceptStaleCheckpoint) {
             return Err(StoreRefusal::TaskGone.into());
         }
-        let space = self.space_of(&files.run.job, files.is_checkpoint && self.feature_level().since_0_6());
+        let space = self
+            .space_of(&files.run.job, files.is_checkpoint && !self.follows(OldRule::UnorderedCheckpoints));
         let latest = self.superseded_by(files).or(replaced);
         space.check(save.bytes, latest.map(|(_, record, _)| &**record))?;
         if replaced.is_none() {

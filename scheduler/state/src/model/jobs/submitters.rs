@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::ids::{GroupId, JobId, Owner, RunId};
+use spec::job::Job;
 
-use crate::model::{Requester, State, Task};
+use crate::model::{JobEntry, Requester, State, Task};
+use crate::past::OldRule;
 
 /// The person or program behind a run. It is a copy, so a revoked token changes neither the history nor the user of a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,7 +43,7 @@ impl Task {
 impl State {
     /// Returns what is recorded of a client.
     pub(crate) fn submitter_for(&self, requester: Option<&Requester>) -> Submitter {
-        let Some(by) = requester.filter(|_| self.feature_level().since_0_5()) else {
+        let Some(by) = requester.filter(|_| !self.follows(OldRule::AnonymousRuns)) else {
             return Submitter::default();
         };
         let unix_user = self.access.tokens.get(&by.name).and_then(|token| token.unix_user.clone());
@@ -51,7 +53,9 @@ impl State {
     /// Whether a run that `owner` has submitted is somebody else's for `client`. It is nobody's once its token is gone, so that a
     /// new token can go on with it.
     pub fn is_colleagues(&self, owner: &Submitter, client: &Submitter) -> bool {
-        self.feature_level().since_0_7() && !owner.is(client) && self.access.tokens.contains_key(&owner.name)
+        !self.follows(OldRule::RunsBelongToAll)
+            && !owner.is(client)
+            && self.access.tokens.contains_key(&owner.name)
     }
 
     /// Whether `client` may stop a run of `owner`, take over its checkpoint or delete that. Operators may, and so may whoever needs
@@ -73,14 +77,27 @@ impl State {
     /// their own, unlike one who maintains the job for others. Their token may be gone.
     pub fn job_taken_over_by(&self, job: &JobId, client: &Submitter) -> Option<&Submitter> {
         let saved_by = self.job_changed_by(job, client)?;
-        let entry = self.job(job)?;
-        let active = self.runs_of(job).map(|run| &run.info);
+        self.is_run_by_its_author(self.job(job)?).then_some(saved_by)
+    }
+
+    /// Whether the person who has saved a job has also started it since.
+    pub fn is_run_by_its_author(&self, entry: &JobEntry) -> bool {
+        let active = self.runs_of(&entry.job.id).map(|run| &run.info);
         let mut runs = active.chain(entry.ended_runs().into_iter().map(|run| &run.info));
-        let has_run_it = runs.any(|run| {
+        runs.any(|run| {
             let is_requested = run.planned_for.is_none() && run.triggered_by.is_none();
-            is_requested && run.submitter.is(saved_by) && run.created_at >= entry.changed_at
-        });
-        has_run_it.then_some(saved_by)
+            is_requested && run.submitter.is(&entry.saved_by) && run.created_at >= entry.changed_at
+        })
+    }
+
+    /// Whether a new run with roles need not wait for a colleague's run of its job. It then does without the DNS names and the
+    /// volumes of the job's instances, so its definition must use neither.
+    pub(crate) fn may_run_beside(&self, job: &Job, client: &Submitter) -> bool {
+        let mut others = self.runs_of(&job.id).filter(|run| run.gang.is_some());
+        !job.roles.is_empty()
+            && others.any(|run| !run.info.submitter.is(client))
+            && !job.has_persistent_volumes()
+            && !serde_json::json!(job).to_string().contains(".metronome")
     }
 
     fn job_changed_by(&self, job: &JobId, client: &Submitter) -> Option<&Submitter> {
@@ -145,21 +162,5 @@ impl State {
             }
         }
         all.difference(&own).map(|user| (*user).to_owned()).collect()
-    }
-
-    /// Drops what is recorded unasked, and what a master that went back to 0.4 could not read in a snapshot.
-    pub(crate) fn forget_submitters(&mut self) {
-        self.usage.clear();
-        self.holdings.of_submitters.clear();
-        for id in self.runs.clone().keys() {
-            Arc::make_mut(&mut self.runs[id]).info.submitter = Submitter::default();
-        }
-        for id in self.jobs.clone().keys() {
-            let entry = Arc::make_mut(&mut self.jobs[id]);
-            entry.saved_by = Submitter::default();
-            for run in entry.successes.latest.iter_mut().chain(entry.failures.latest.iter_mut()) {
-                Arc::make_mut(run).info.submitter = Submitter::default();
-            }
-        }
     }
 }

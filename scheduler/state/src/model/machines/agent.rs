@@ -125,7 +125,7 @@ impl Agent {
 
     /// Like [`Self::view`], for the task of a run. What services leave unused only the leader knows, so here a best-effort task
     /// only has to fit beside the others of its kind.
-    pub fn view_for(&self, requirements: &Requirements) -> AgentView<'_> {
+    pub(crate) fn view_for(&self, requirements: &Requirements) -> AgentView<'_> {
         let mut view = self.view();
         if requirements.is_best_effort {
             view.available.resources = self.info.capacity.minus(&self.best_effort);

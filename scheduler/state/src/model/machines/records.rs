@@ -78,7 +78,7 @@ impl State {
     }
 
     /// Whether a person has said that the machine of an agent is off, and it has not been heard since.
-    pub fn is_known_off(&self, id: &AgentId) -> bool {
+    pub(crate) fn is_known_off(&self, id: &AgentId) -> bool {
         let record = self.agents.get(id).and_then(|agent| self.machines.records.get(&agent.info.ip));
         record.is_some_and(|record| record.off_agents.contains(id))
     }
@@ -91,9 +91,6 @@ impl State {
 
     /// Notes that the machines with these addresses had masters, so that their successors get some.
     pub fn note_lost_masters(&mut self, ips: impl IntoIterator<Item = IpAddr>) {
-        if !self.feature_level().since_0_7() {
-            return;
-        }
         for ip in ips {
             if self.has_machine(ip) {
                 self.machines.records.entry(ip).or_default().has_lost_master = true;

@@ -68,23 +68,24 @@ pub enum TrustCommand {
 }
 
 /// Why a change of the [`TrustStore`], or a token, was refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum TrustRefusal {
     #[error("The cluster has another CA already: `clusterctl ca rotate` replaces it")]
     AuthorityExists,
     #[error("The cluster has no CA: `clusterctl ca init` creates one")]
     NoAuthority,
     #[error(
-        "There is no join token {0}: it may have been revoked. `clusterctl token create` makes a new one"
+        "There is no join token {0}: it may have been revoked. `clusterctl tokens create ROLE` makes a new one"
     )]
     NoToken(String),
-    #[error("Join token {0} has expired: `clusterctl token create ROLE` makes a new one")]
+    #[error("Join token {0} has expired: `clusterctl tokens create ROLE` makes a new one")]
     TokenExpired(String),
-    #[error("Join token {0} was used by another node: `clusterctl token create ROLE` makes a new one")]
+    #[error("Join token {0} was used by another node: `clusterctl tokens create ROLE` makes a new one")]
     TokenUsed(String),
-    #[error("Join token {id} is for {}s only: `clusterctl token create ROLE` makes others", role.name())]
+    #[error("Join token {id} is for {}s only: `clusterctl tokens create ROLE` makes others", role.name())]
     WrongRole { id: String, role: NodeRole },
-    #[error("There are {0} join tokens already: revoke some with `clusterctl token revoke`")]
+    #[error("There are {0} join tokens already: revoke some with `clusterctl tokens revoke NAME`")]
     TooManyTokens(usize),
     #[error("Agent '{0}' has no certificate that could be revoked")]
     NoKey(AgentId),

@@ -9,9 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::EVICTIONS_KEPT_MAX;
 use crate::model::{Run, State, Task};
+use crate::past::OldRule;
 
 /// Why a task is evicted. It is stored by position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr,
+)]
+#[strum(serialize_all = "snake_case")]
 pub enum EvictionCause {
     /// Work of higher priority needs the room.
     Priority,
@@ -27,11 +31,7 @@ impl EvictionCause {
 
     /// Returns the name in metrics and responses.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Priority => "priority",
-            Self::Guarantee => "guarantee",
-            Self::MemoryPressure => "memory_pressure",
-        }
+        self.into()
     }
 
     /// Returns the cause as it follows "evicted". It names nobody, since clients of other groups read it.
@@ -129,7 +129,7 @@ impl State {
 
     /// Counts the wait of a run that gets its first place now.
     pub(crate) fn count_run_wait(&mut self, created_at: Timestamp) {
-        if self.feature_level().since_0_4() {
+        if !self.follows(OldRule::UncountedStarts) {
             let (millis, counters) = (self.now.millis_since(created_at), &mut self.queue_counters);
             counters.run_waits[RUN_WAIT_SECONDS.partition_point(|seconds| seconds * 1000 < millis)] += 1;
             counters.run_wait_millis = counters.run_wait_millis.saturating_add(millis);

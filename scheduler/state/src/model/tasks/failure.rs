@@ -16,6 +16,8 @@ use crate::model::{AppEntry, Condition, Goal, State, Task};
 /// The tasks of an app *fail again and again* if at least this many have failed within a certain time. Each caller has its own
 /// time.
 pub const REPEATED_FAILURES_MIN: usize = 3;
+/// Tasks that fail within this time of each other have failed together.
+const TOGETHER_MILLIS: u64 = 200;
 
 /// A task that has ended, or was killed because it did not do well, although it was wanted.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,7 +67,8 @@ impl FailureCause {
 }
 
 /// What kind of failure it was. The counts of an app and the metrics tell these apart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum FailureKind {
     /// The task ended by itself, with an error.
     Exited,
@@ -110,15 +113,7 @@ impl FailureKind {
 
     /// Returns the name of the kind in metrics.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Exited => "exited",
-            Self::Finished => "finished",
-            Self::NotStarted => "not_started",
-            Self::Lost => "lost",
-            Self::Memory => "memory",
-            Self::Unhealthy => "unhealthy",
-            Self::Overdue => "overdue",
-        }
+        self.into()
     }
 }
 
@@ -160,7 +155,7 @@ impl From<Vec<u32>> for FailureCounts {
 impl TaskFailure {
     /// Whether Marathon shows the failure as `lastTaskFailure`. It does not for commands that end with status 0
     /// and for tasks that did not start in time.
-    pub fn is_shown_by_marathon(&self) -> bool {
+    pub(crate) fn is_shown_by_marathon(&self) -> bool {
         self.state != TaskState::Finished && self.cause != FailureCause::Overdue
     }
 }
@@ -270,6 +265,12 @@ impl AppEntry {
         };
         let recent: Vec<_> = self.failures.iter().filter(is_counted).collect();
         if recent.len() >= REPEATED_FAILURES_MIN { recent } else { Vec::new() }
+    }
+
+    /// Returns how many times the app has failed, given some of its failures, the newest first. Tasks that fail together count once.
+    pub fn failure_rounds(failures: &[&Arc<TaskFailure>]) -> u32 {
+        let gaps = failures.windows(2).filter(|pair| pair[0].at.millis_since(pair[1].at) >= TOGETHER_MILLIS);
+        u32::from(!failures.is_empty()) + gaps.count() as u32
     }
 
     /// Returns Marathon's `lastTaskFailure`.

@@ -52,7 +52,7 @@ impl State {
     }
 
     /// The same for a task that exists.
-    pub fn unreserved_mib_of(&self, task: &Task) -> u64 {
+    pub(crate) fn unreserved_mib_of(&self, task: &Task) -> u64 {
         let app = task.id.app().filter(|_| !self.memory_estimates.is_empty());
         app.map_or(0, |app| self.unreserved_mib(app, task.app.resources().mem_mib))
     }

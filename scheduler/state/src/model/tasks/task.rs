@@ -174,7 +174,9 @@ impl RareFields {
 }
 
 /// What a task is doing (Marathon's conditions, section 5.7; a scheduled instance has no task here).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 pub enum Condition {
     /// The task is placed, and the agent has not confirmed it yet.
     Provisioned,
@@ -190,6 +192,11 @@ pub enum Condition {
 }
 
 impl Condition {
+    /// Returns the word that the API, the pages and the metrics show.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+
     /// All conditions, in order.
     pub const ALL: [Self; 7] = [
         Self::Provisioned,
@@ -301,7 +308,7 @@ impl Task {
     }
 
     /// Keeps the first of these reports for each container that the task has, unless there are none.
-    pub fn set_containers(&mut self, reports: &[ContainerReport]) {
+    pub(crate) fn set_containers(&mut self, reports: &[ContainerReport]) {
         let template = self.app.template();
         if template.is_composite() && !reports.is_empty() {
             let report_of = |number| reports.iter().find(|report| report.number == number).cloned();

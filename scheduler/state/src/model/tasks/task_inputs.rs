@@ -8,7 +8,6 @@ mod finished;
 
 use std::collections::BTreeSet;
 
-use base::cold::ColdCollect;
 use base::ids::{GroupId, TreeId, TreeKey};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -84,8 +83,7 @@ impl AppEntry {
         self.inputs.push(inputs);
         // Earlier definitions take time to read.
         if self.inputs.len() > self.versions.len() {
-            let kept: BTreeSet<Timestamp> =
-                self.versions.iter().map(|app| app.config_version()).cold_collect();
+            let kept: BTreeSet<Timestamp> = self.versions.iter().map(|app| app.config_version()).collect();
             self.inputs.retain(|inputs| kept.contains(&inputs.config));
         }
     }

@@ -149,7 +149,8 @@ base::tagged_fields!(ServerCertificate {
 });
 
 /// Where a certificate comes from.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum CertificateSource {
     /// The local CA.
     Local,
@@ -157,6 +158,13 @@ pub enum CertificateSource {
     Acme { directory: String },
     /// The value that a secret got at that time; `None` if the app cannot read a secret of that name.
     Secret { name: String, changed_at: Option<Timestamp> },
+}
+
+impl CertificateSource {
+    /// Returns the word that the API, the pages and the metrics show.
+    pub fn name(&self) -> &'static str {
+        self.into()
+    }
 }
 
 /// An order that the authority has accepted. The next leader continues it, since an authority issues only a few certificates a
@@ -274,19 +282,4 @@ pub enum CertificateCommand {
     PlanRenewal { host: Arc<str>, obtained_at: Timestamp, at: Timestamp },
     /// Replaces the settings of the ingresses.
     SetIngress(IngressSettings),
-}
-
-impl CertificateCommand {
-    /// Whether masters of 0.4 cannot read it.
-    pub(crate) fn is_since_0_5(&self) -> bool {
-        use CertificateFault::{DnsJob, NoDnsRecord, Postponed};
-        match self {
-            Self::SetAcme(Some(settings)) => settings.dns_job.is_some() || settings.binding.is_some(),
-            Self::SetOrder { order, .. } => order.dns_value.is_some(),
-            Self::Fail { fault, .. } => {
-                matches!(fault, Postponed { .. } | DnsJob { .. } | NoDnsRecord { .. })
-            }
-            _ => matches!(self, Self::PlanRenewal { .. } | Self::SetIngress(_)),
-        }
-    }
 }

@@ -16,10 +16,11 @@ use spec::app::routing::{AppRoute, AppRouting};
 use spec::wire::{ReadinessReport, TaskReport};
 
 use crate::model::{AppEntry, Condition, State, Task};
+use crate::past::OldRule;
 
-/// Time for a healthy task to open a port to which its route has been moved. It is up, so the port is most likely wrong.
-const MOVED_PORT_MILLIS: u64 = 20_000;
-/// The same in all other cases.
+/// Time for a healthy task to open the port of a route. It is up, so the port is most likely wrong.
+const WRONG_PORT_MILLIS: u64 = 20_000;
+/// The same for a task without health checks, which may still be starting.
 const LATE_PORT_MILLIS: u64 = 300_000;
 
 /// Returns the index of the port to which a route leads in a definition, and what people call that port.
@@ -76,7 +77,7 @@ impl State {
     /// Returns the closed ports of a report as the task keeps them. Those that it needn't wait for count as ready.
     pub(crate) fn closed_ports(&self, report: &TaskReport) -> Vec<ReadinessReport> {
         let closed = Vec::from_iter(report.readiness.iter().filter_map(ReadinessReport::closed_port));
-        if closed.is_empty() || !self.feature_level().since_0_7() {
+        if closed.is_empty() || self.follows(OldRule::ClosedPortsServe) {
             return Vec::new();
         }
         let Some(task) = self.tasks.get(&report.task) else { return Vec::new() };
@@ -115,16 +116,9 @@ impl State {
     /// Returns the time at which a new task that still waits for a port fails its release.
     pub fn port_deadline(&self, task: &Task) -> Option<Timestamp> {
         task.awaited_port()?;
-        let is_closed_and_moved = |route: &AppRoute| {
-            target(&task.app, route).is_some_and(|(index, _)| task.is_port_closed(index))
-                && self.has_moved(task, route)
-        };
-
         match task.health.iter().filter_map(|result| result.first_success).max() {
-            Some(since)
-                if task.is_healthy() && AppRouting::of(&task.app).routes.iter().any(is_closed_and_moved) =>
-            {
-                Some(since.max(task.started_at?).plus_millis(MOVED_PORT_MILLIS))
+            Some(since) if task.is_healthy() => {
+                Some(since.max(task.started_at?).plus_millis(WRONG_PORT_MILLIS))
             }
             _ => Some(task.started_at?.plus_millis(LATE_PORT_MILLIS)),
         }
@@ -148,7 +142,7 @@ impl State {
         let complaint = self.unopened_route(entry)?;
         let closed = self.tasks_of(&entry.app.id).filter(|task| task.is_serving() && task.has_closed_ports());
         let healthy_since = closed.filter_map(|task| task.checks_passed_at.or(task.started_at)).max()?;
-        Some((complaint, healthy_since.plus_millis(MOVED_PORT_MILLIS)))
+        Some((complaint, healthy_since.plus_millis(WRONG_PORT_MILLIS)))
     }
 
     fn closed_route(

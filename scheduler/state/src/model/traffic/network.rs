@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, Owner, TaskId};
 use imbl::OrdMap;
 use mutants::Mutant;
@@ -83,7 +82,8 @@ pub struct NetworkUpdate {
 }
 
 /// Why a change of the network was refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum NetworkRefusal {
     /// It has this pool.
     #[error(
@@ -136,7 +136,7 @@ impl ClusterNetwork {
         for agent in &left {
             self.members.remove(agent);
         }
-        let taken: BTreeSet<Ipv4Net> = self.members.values().map(|member| member.subnet).cold_collect();
+        let taken: BTreeSet<Ipv4Net> = self.members.values().map(|member| member.subnet).collect();
         let mut free = self.settings.subnets().filter(|subnet| !taken.contains(subnet));
         for (agent, key) in joined {
             if let Some(subnet) = self.members.get(&agent).map(|it| it.subnet).or_else(|| free.next()) {
@@ -144,7 +144,7 @@ impl ClusterNetwork {
             }
         }
         removed.iter().for_each(|name| drop(self.addresses.remove(name)));
-        let taken: BTreeSet<Ipv4Addr> = self.addresses.values().map(|it| it.address).cold_collect();
+        let taken: BTreeSet<Ipv4Addr> = self.addresses.values().map(|it| it.address).collect();
         let (all, last) = (self.settings.services().hosts(), self.last_address);
         let in_turn = all.filter(|it| *it > last).chain(all.take_while(|it| *it <= last));
         let is_free = |address: &_| !taken.contains(address) || mutants::is_enabled(Mutant::AddressTwice);
@@ -182,12 +182,7 @@ impl State {
         }
     }
 
-    /// Returns the tasks that are left in the network namespace of a task that has been replaced.
-    pub fn stranded_tasks(&self) -> Vec<TaskId> {
-        self.stranded_tasks_of(self.apps.keys())
-    }
-
-    /// Like [`Self::stranded_tasks`], for some apps.
+    /// Returns the tasks of these apps that are left in the network namespace of a task that has been replaced.
     pub fn stranded_tasks_of<'a>(&self, apps: impl Iterator<Item = &'a AppId>) -> Vec<TaskId> {
         let running = |app: &AppId| -> Vec<_> {
             let tasks = self.tasks_of(app);
@@ -211,8 +206,7 @@ impl State {
         let is_admitted = |id: &AgentId| self.agents.get(id).is_some_and(|it| !self.is_revoked(&it.info));
         let mut update = NetworkUpdate::default();
         // An agent that has registered anew brings its key along.
-        let holders: BTreeMap<&TunnelKey, &AgentId> =
-            keys.iter().map(|(agent, key)| (key, agent)).cold_collect();
+        let holders: BTreeMap<&TunnelKey, &AgentId> = keys.iter().map(|(agent, key)| (key, agent)).collect();
         let has_left = |(agent, member): &(&AgentId, &NetworkMember)| {
             !is_admitted(agent) || holders.get(&member.key).is_some_and(|holder| holder != agent)
         };

@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -16,6 +15,7 @@ use spec::app::App;
 use spec::app::routing::{AppRoute, AppRouting, RouteOrigin, TRAEFIK_LABEL, TraefikReach};
 
 use crate::model::{Access, FeatureLevel, State};
+use crate::past::OldRule;
 
 /// Since when the group of an app has asked for each of its hosts and ports. Those from before 0.4 are missing, and count as the
 /// oldest.
@@ -132,12 +132,12 @@ impl State {
     ) -> Vec<(AppId, bool)> {
         let traefiks = &self.routing.traefiks;
         if traefiks.is_empty()
-            || !self.feature_level().since_0_6()
+            || self.follows(OldRule::TraefikIsForgotten)
             || mutants::is_enabled(Mutant::ForgetTraefik)
         {
             return Vec::new();
         }
-        let changes = changes.cold_collect::<BTreeMap<_, _>>();
+        let changes = changes.collect::<BTreeMap<_, _>>();
         let affected: Vec<&AppId> = match traefiks.keys().any(|id| changes.contains_key(id)) {
             true => self.routing.apps().collect(),
             false => changes.keys().copied().collect(),
@@ -166,7 +166,11 @@ impl State {
     pub(crate) fn reread_routes(&mut self) {
         let level = self.feature_level();
         for entry in self.apps.values().filter(|entry| !entry.is_removed) {
-            let routed = self.routing.prepare(&entry.app, level.since_0_4().then_some(self.now), level);
+            let routed = self.routing.prepare(
+                &entry.app,
+                (!level.follows(OldRule::UndatedRouteClaims)).then_some(self.now),
+                level,
+            );
             if routed.iter().flat_map(|routed| &routed.routes).ne(self.routing.routes_of(&entry.app.id)) {
                 self.routing.set(&entry.app.id, routed);
             }
@@ -183,7 +187,7 @@ impl RouteOwners {
         now: Option<Timestamp>,
         level: FeatureLevel,
     ) -> Option<Arc<RoutedApp>> {
-        let routes = AppRouting::read(app, level.since_0_5()).routes;
+        let routes = AppRouting::read(app, !level.follows(OldRule::FewerRouteLabels)).routes;
         let group = top_level_group(&app.id);
         let claimed_at = routes.iter().filter_map(|route| {
             let (name, now) = (route.address.claim(), now?);
@@ -196,7 +200,7 @@ impl RouteOwners {
 
     /// Adds a stored definition.
     pub(crate) fn restore(&mut self, app: &App, claimed_at: ClaimTimes, level: FeatureLevel) {
-        let routes = AppRouting::read(app, level.since_0_5()).routes;
+        let routes = AppRouting::read(app, !level.follows(OldRule::FewerRouteLabels)).routes;
         self.set(&app.id, RoutedApp::of(app, routes, claimed_at));
     }
 
@@ -225,14 +229,6 @@ impl RouteOwners {
                 self.publishers.extend(options.publish.map(|_| app.clone()));
             }
             self.apps.insert(app.clone(), routed);
-        }
-    }
-
-    /// Makes all claims equally old, as they are in a snapshot for masters of 0.3.
-    pub(crate) fn forget_claim_times(&mut self) {
-        for (app, routed) in self.apps.clone() {
-            let routed = RoutedApp { claimed_at: ClaimTimes::new(), ..(*routed).clone() };
-            self.set(&app, Some(Arc::new(routed)));
         }
     }
 
@@ -266,7 +262,7 @@ impl RouteOwners {
         before: &'a Self,
         hosts: impl Iterator<Item = &'a str>,
     ) -> Option<Vec<&'a AppId>> {
-        let mut names = hosts.map(str::to_owned).cold_collect::<BTreeSet<_>>();
+        let mut names = hosts.map(str::to_owned).collect::<BTreeSet<_>>();
         if self.traefiks != before.traefiks || names.iter().any(|host| host.starts_with('*')) {
             return None;
         }

@@ -20,7 +20,8 @@ pub struct DataPlace {
 }
 
 /// What a [`DataPlace`] is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "camelCase")]
 pub enum DataPlaceKind {
     /// A shared volume, or the persistent volumes of the instances.
     Volume,
@@ -53,12 +54,7 @@ pub enum ProtectionGap {
 impl DataPlaceKind {
     /// Returns its name in the API.
     pub fn keyword(self) -> &'static str {
-        match self {
-            Self::Volume => "volume",
-            Self::HostPath => "hostPath",
-            Self::DockerVolume => "dockerVolume",
-            Self::ImageVolume => "imageVolume",
-        }
+        self.into()
     }
 }
 

@@ -118,7 +118,7 @@ impl State {
     }
 
     /// Returns the anchor of an app that stands for a path, or for a directory above it.
-    pub fn anchor_for(&self, app: &App, path: &Path) -> Option<&VolumeClaim> {
+    pub(crate) fn anchor_for(&self, app: &App, path: &Path) -> Option<&VolumeClaim> {
         let mut anchors = app.anchors().filter_map(|name| self.shared_claim(&app.shared_volume_id(name)));
         let found = anchors.find(|anchor| self.host_path_of(anchor).is_some_and(|own| path.starts_with(own)));
         found.map(|anchor| &**anchor)

@@ -3,6 +3,9 @@
 //! A failover is a transfer whose target is the mirror. Like any other, it switches only when the state has no task with the
 //! volumes. A task on a silent agent leaves the state when its lease is over, or when a person says that its machine is off. One that
 //! is given up in another way may still run, and the claim remembers that.
+//!
+//! Only a later snapshot or a person clears that mark. An agent with a dead disk carries out kills before it has saved their
+//! fence, so its tasks end by ordinary reports.
 
 use base::ids::{AgentId, AppId, TaskId};
 use base::time::Timestamp;
@@ -11,12 +14,8 @@ use spec::app::MirrorPolicy;
 use spec::task::volumes::VolumeKey;
 
 use super::VolumeClaim;
-use crate::feasibility::speaks;
 use crate::limits::FORMER_VOLUME_COPIES_MAX;
-use crate::model::{Agent, FormerCopy, VolumeCopy};
-
-/// The first version of the protocol with snapshots.
-const MIRRORS_SINCE: u16 = 10;
+use crate::model::{FormerCopy, VolumeCopy};
 
 /// What a claim records about its mirror.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -179,12 +178,5 @@ impl VolumeClaim {
     pub(crate) fn leave_mirror(&mut self, now: Timestamp) {
         self.change_mirror(now, |mirror| (mirror.target, mirror.latest) = Default::default());
         self.copies.mirror.failure = None;
-    }
-}
-
-impl Agent {
-    /// Whether it takes snapshots and keeps mirrors.
-    pub fn supports_mirrors(&self) -> bool {
-        speaks(&self.info.version, MIRRORS_SINCE)
     }
 }

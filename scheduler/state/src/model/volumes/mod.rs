@@ -13,6 +13,17 @@
 //! run of the job starts the instance there. A job does not always run, so the claim reserves only the size of the volumes.
 //!
 //! Claims are what is stored. Decisions about data read them as a [`Volume`](volume::Volume), with its [`replicas`].
+//!
+//! A volume is the data of an instance, or all shared volumes that apps connect. It is captured at one instant, and moves and
+//! fails over as one. When an app is removed, its shared volumes record each other, so they stay connected. A task that is lost
+//! while it starts may have written, so its new volumes are set aside only if no connected one stays on the machine. The state
+//! stores a claim for each part of a volume, and `VolumeClaim::replicas` lists a claim's copies with their roles. Two functions
+//! in `replicas.rs` hold the rules: `may_go` says whether a copy may be deleted without a person naming it, and `best_replica`
+//! picks the copy that loses least. `empty_start.rs` says whether a service may start without its data.
+//!
+//! A volume's key includes its first task, so after a wipe the next instance never shares a directory with data that is still
+//! being deleted. A shared volume is a claim with an id of its own, which reserves nothing (`model/volumes/shared.rs`). It adds
+//! its agent to the requirements of every app that is connected to it.
 
 pub(super) mod backups;
 pub(super) mod data_places;
@@ -29,7 +40,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, JobId, TaskId};
 use base::time::Timestamp;
 use spec::app::App;
@@ -38,6 +48,7 @@ use spec::task::volumes::VolumeKey;
 
 use super::{AppEntry, Run, State, Task, VolumeCopies};
 use crate::feasibility::{RequirementKind, Requirements};
+use crate::past::OldRule;
 
 /// The volumes of one instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,7 +100,7 @@ impl VolumeClaim {
 impl State {
     /// Whether new tasks of the app claim volumes.
     pub fn claims_volumes(&self, app: &App) -> bool {
-        app.has_persistent_volumes() && self.feature_level().since_0_3()
+        app.has_persistent_volumes() && !self.follows(OldRule::UnclaimedVolumes)
     }
 
     /// Returns all claims of an app.
@@ -132,8 +143,8 @@ impl State {
             claim.filter(|claim| claim.task == *task)
         });
         // The claims of a job are not found by their tasks, so each job is searched once.
-        let of_runs: BTreeSet<&TaskId> = tasks.iter().filter(|task| task.run().is_some()).cold_collect();
-        let jobs: BTreeSet<&JobId> = tasks.iter().filter_map(|task| Some(&task.run()?.job)).cold_collect();
+        let of_runs: BTreeSet<&TaskId> = tasks.iter().filter(|task| task.run().is_some()).collect();
+        let jobs: BTreeSet<&JobId> = tasks.iter().filter_map(|task| Some(&task.run()?.job)).collect();
         let of_jobs = jobs.into_iter().flat_map(|job| self.job_claims(job));
         of_apps.chain(of_jobs.filter(|claim| of_runs.contains(&claim.task))).collect()
     }
@@ -173,7 +184,7 @@ impl State {
         // Without numbers all claims have the index 0.
         let instances = self.app(app).map_or(1, |entry| entry.app.instances.max(1));
         // With `perAgent`, no instance waits for the volumes on an agent that should have no task.
-        let agents = self.per_agent.get(app).filter(|_| self.feature_level().since_0_5());
+        let agents = self.per_agent.get(app);
         self.volume_claims(app).filter(move |claim| {
             !claim.is_released
                 && agents.map_or(claim.index < instances, |agents| agents.contains(&claim.agent))
@@ -195,8 +206,7 @@ impl State {
             self.app(app).filter(|entry| entry.app.per_agent && self.claims_volumes(&entry.app))
         {
             // An agent may have several, after a restore or from the time before `perAgent`.
-            let mut vacant: BTreeSet<_> =
-                self.vacant_agents(&entry.app).map(|agent| &agent.id).cold_collect();
+            let mut vacant: BTreeSet<_> = self.vacant_agents(&entry.app).map(|agent| &agent.id).collect();
             idle.retain(|claim| vacant.remove(&claim.agent));
         }
         idle
@@ -207,7 +217,7 @@ impl State {
     pub(crate) fn new_claims_max(&self, entry: &AppEntry) -> u32 {
         let claims = self.usable_claims(&entry.app.id);
         let claims = match entry.app.per_agent && self.claims_volumes(&entry.app) {
-            true => claims.map(|claim| &claim.agent).cold_collect::<BTreeSet<_>>().len(),
+            true => claims.map(|claim| &claim.agent).collect::<BTreeSet<_>>().len(),
             false => claims.count(),
         };
         entry.app.instances.saturating_sub(u32::try_from(claims).unwrap_or(u32::MAX))
@@ -222,7 +232,7 @@ impl State {
         let more = requirements.amounts.resources.minus(&claim.reserved);
         let needed = match claim.job_key {
             Some(_) => more,
-            None if self.feature_level().since_0_4() => more,
+            None if !self.follows(OldRule::FixedSizeWithVolumes) => more,
             None => Resources { disk_mib: more.disk_mib, ..Resources::default() },
         };
         let mut requirements = requirements.clone().with_data_on(&claim.agent, hostname, needed);
@@ -254,9 +264,6 @@ impl State {
     pub fn doubt_last_entries(&mut self) {
         let before = self.volumes.clone();
         self.doubt_volumes();
-        if !self.feature_level().since_0_7() {
-            return;
-        }
 
         for (key, claim) in before.iter().filter(|(_, claim)| claim.copies.mirror.latest.is_some()) {
             if let Some(mirror) =

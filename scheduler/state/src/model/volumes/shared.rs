@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, GroupId};
 use spec::app::App;
 use spec::task::volumes::VolumeKey;
@@ -15,6 +14,7 @@ use spec::task::volumes::VolumeKey;
 use super::VolumeClaim;
 use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirement, RequirementKind, Requirements};
 use crate::model::{Agent, AppEntry, State, Task, VolumeTransfer, VolumeTransferKind};
+use crate::past::OldRule;
 
 impl VolumeClaim {
     /// Returns the id of the shared volume, such as `/shop/db_data`, if this is the claim of one.
@@ -103,7 +103,7 @@ impl State {
             let is_of_machine = |it: &Requirement| matches!(it.kind, RequirementKind::Attribute(_));
             requirements.of_agent.extend(theirs.filter(is_of_machine));
         }
-        for agent in claims.iter().map(|claim| &claim.agent).cold_collect::<BTreeSet<&AgentId>>() {
+        for agent in claims.iter().map(|claim| &claim.agent).collect::<BTreeSet<&AgentId>>() {
             let hostname = self.agents.get(agent).map_or(agent.as_str(), |agent| &agent.info.hostname);
             requirements.of_agent.push(Requirement::data_on(agent, hostname));
         }
@@ -178,10 +178,10 @@ impl State {
             .filter_map(|(is_own, claim)| is_own.then_some(claim))
     }
 
-    /// Returns a volume that a move would part from this one. Since 0.5 that is one which an app has got after the move began.
+    /// Returns a volume that a move would part from this one. That is one which an app has got after the move began.
     pub(crate) fn volume_left_behind<'a>(&'a self, claim: &'a VolumeClaim) -> Option<&'a str> {
         let stays = |other: &&Arc<VolumeClaim>| {
-            !self.feature_level().since_0_5()
+            self.follows(OldRule::SharedVolumesMoveAlone)
                 || claim.transfer_target().is_some_and(|target| other.transfer_target() != Some(target))
         };
         let is_beside = |other: &&Arc<VolumeClaim>| other.task != claim.task && other.agent == claim.agent;
@@ -196,7 +196,7 @@ impl State {
     ) -> Option<&'a Arc<VolumeClaim>> {
         let takes_part =
             |part: &VolumeClaim| part.copies.transfer.as_ref().is_some_and(|it| it.id == failover.id);
-        let has_begun = self.feature_level().since_0_6() && takes_part(claim);
+        let has_begun = !self.follows(OldRule::UnconfirmedMeansEmpty) && takes_part(claim);
         self.mounted_with(claim)
             .find(|other| has_begun && other.has_data && other.agent == claim.agent && !takes_part(other))
     }
@@ -209,7 +209,7 @@ impl State {
     ) -> Vec<VolumeClaim> {
         let follows = |other: &VolumeClaim| {
             !kind.needs_client()
-                && self.feature_level().since_0_5()
+                && !self.follows(OldRule::SharedVolumesMoveAlone)
                 && other.agent == claim.agent
                 && (kind == VolumeTransferKind::Move || other.copies.number == claim.copies.number)
         };
@@ -220,7 +220,7 @@ impl State {
     pub fn in_same_transfer(&self, claim: &VolumeClaim) -> Vec<VolumeClaim> {
         if claim.shared_id().is_none()
             || claim.transfer_target().is_none()
-            || !self.feature_level().since_0_5()
+            || self.follows(OldRule::SharedVolumesMoveAlone)
             || mutants::is_enabled(mutants::Mutant::SwitchApart)
                 && claim.copies.transfer.as_ref().is_some_and(|it| it.kind == VolumeTransferKind::Restore)
         {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{RefusalReason, SaveFailure, SaveTree, SavedFiles, SavedSpace, SharedLimit};
 
 /// Number of agents that hold each tree, if there are so many.
-pub const TREE_COPIES: usize = 2;
+pub(crate) const TREE_COPIES: usize = 2;
 
 /// The uploaded trees and pushed images.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl TreeStore {
     }
 
     /// Returns a pushed image for the app or job at `path`: that of the innermost group around it.
-    pub fn image_for(&self, path: &str, name: &str) -> Option<(&ImageTag, &Arc<PushedImage>)> {
+    pub(crate) fn image_for(&self, path: &str, name: &str) -> Option<(&ImageTag, &Arc<PushedImage>)> {
         if self.images.is_empty() {
             return None;
         }
@@ -183,7 +183,8 @@ impl StoreCommand {
 }
 
 /// Why a change of the store was refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum StoreRefusal {
     #[error("The group {} has no tree {}: upload it first", .0.group, .0.tree)]
     NoTree(TreeKey),

@@ -4,6 +4,10 @@
 //! stopped, and no other one starts. A move or a restore writes to a new directory that no task knows, and one command switches the
 //! claim to it. So whenever a process dies, the claim names one complete copy, and only that copy can have a task. The claim names
 //! the copy from before until a task has been healthy with the new one. A copy that no claim names is set aside on its agent.
+//!
+//! Claims whose transfers have the same id are held and switched together, which makes a restore of several whole. `MoveStep`
+//! lists the steps, each with what happens if the leader dies there. A new leader continues a move, and ends every backup or
+//! restore that none of its own requests serves, so a hold needs no lease.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,14 +19,16 @@ use spec::app::App;
 use spec::primitives::resources::Resources;
 use spec::task::volumes::VolumeKey;
 
-use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirements, VOLUME_TRANSFERS_SINCE, speaks};
+use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirements};
 use crate::model::{Agent, HostPathNote, Mirror, MirrorRefusal, MirrorStep, Presence, State, VolumeClaim};
+use crate::past::OldRule;
 
 /// How long a failure is shown.
 const FAILURE_SHOWN_MILLIS: u64 = 24 * 3_600_000;
 
 /// What a transfer does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum VolumeTransferKind {
     /// Sends the data to a client.
     Backup,
@@ -39,13 +45,7 @@ pub enum VolumeTransferKind {
 impl VolumeTransferKind {
     /// Returns its name, as in `clusterctl volumes`.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Backup => "backup",
-            Self::Restore => "restore",
-            Self::Move => "move",
-            Self::Revert => "revert",
-            Self::Failover => "failover",
-        }
+        self.into()
     }
 
     /// Whether it reads the current data. The others also work if its agent is gone.
@@ -203,12 +203,13 @@ pub enum VolumeStep {
 }
 
 /// Why a [`VolumeCommand`] was refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 #[allow(missing_docs, reason = "the messages say what they are")]
 pub enum VolumeRefusal {
     #[error("The volume does not exist, or is being deleted")]
     NoVolume,
-    #[error("A {} of the volume is in progress: wait for it, or stop it with `clusterctl volumes cancel`", .0.name())]
+    #[error("A {} of the volume is in progress: wait for it, or stop it with `clusterctl volumes cancel VOLUME`", .0.name())]
     Busy(VolumeTransferKind),
     #[error("The transfer was cancelled")]
     Ended,
@@ -220,7 +221,7 @@ pub enum VolumeRefusal {
     AlreadyThere(String),
     #[error(
         "The volume has no move or restore to take back. Once the task is healthy, the earlier copy is set aside: `clusterctl \
-         volumes` lists it, and `clusterctl volumes use` goes back to it"
+         volumes` lists it, and `clusterctl volumes use COPY` goes back to it"
     )]
     NoPrevious,
     #[error("Agent {0} is lost")]
@@ -228,7 +229,7 @@ pub enum VolumeRefusal {
     #[error("Agents copy volumes since version 0.4: upgrade the one on {0}")]
     OldAgent(String),
     #[error(
-        "Only shared volumes are deleted by themselves. Those of an instance go with `clusterctl kill --wipe`, or with their app"
+        "Only shared volumes are deleted by themselves. Those of an instance go with `clusterctl kill TASK --wipe`, or with their app"
     )]
     NotShared,
     #[error("The app runs on every agent, and has a volume on that one already")]
@@ -334,7 +335,7 @@ impl State {
         let tasks = self.tasks_with_volumes(claim);
         let all = tasks.iter().fold(Resources::default(), |sum, task| sum.plus(&task.app.resources()));
         let needs = self.apps_sharing(claim).into_iter().map(|entry| {
-            let mut required = self.requirements_of_any_protocol(&entry.app);
+            let mut required = self.requirements_on_any_machine(&entry.app);
             required.amounts.resources = required.amounts.resources.zip(&all, u64::max);
             (required, AppTaskCounts::of(&entry.app))
         });
@@ -378,7 +379,7 @@ impl State {
         } else if !self.gives_up_task(claim, transfer) {
             self.agent_not_lost(&claim.agent)?;
         } else if transfer.kind == VolumeTransferKind::Revert
-            && self.feature_level().since_0_7()
+            && !self.follows(OldRule::VolumesGoWithAgent)
             && !self.is_known_off(&claim.agent)
         {
             return Err(VolumeRefusal::MayBeOn(self.host_of(&claim.agent)));
@@ -480,8 +481,8 @@ impl State {
 }
 
 fn check_version(agent: &Agent) -> Result<(), VolumeRefusal> {
-    match speaks(&agent.info.version, VOLUME_TRANSFERS_SINCE) {
-        true => Ok(()),
-        false => Err(VolumeRefusal::OldAgent(agent.info.hostname.clone())),
+    if agent.follows(OldRule::NoCopiesOfVolumes) {
+        return Err(VolumeRefusal::OldAgent(agent.info.hostname.clone()));
     }
+    Ok(())
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, TaskId};
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -24,18 +23,10 @@ pub struct Volume<'a> {
     apps: BTreeMap<&'a AppId, &'a Arc<App>>,
 }
 
-/// Another name of [`Volume`].
-pub type MirrorSet<'a> = Volume<'a>;
-
 impl State {
     /// Whether a task has run with the volumes, or a restore has filled them.
     pub fn has_written(&self, claim: &VolumeClaim) -> bool {
         claim.has_data || self.tasks.get(&claim.task).is_some_and(|task| task.started_at.is_some())
-    }
-
-    /// Another name of [`Self::volume`].
-    pub fn mirror_set(&self, claim: &VolumeClaim) -> Volume<'_> {
-        self.volume(claim)
     }
 
     /// Returns the volume of a claim: that claim, and those with data that are connected to it.
@@ -91,7 +82,7 @@ impl State {
     }
 
     /// Returns the mirror from which a move of the volumes can start.
-    pub fn mirror_for_move(&self, claim: &VolumeClaim) -> Option<VolumeCopy> {
+    pub(crate) fn mirror_for_move(&self, claim: &VolumeClaim) -> Option<VolumeCopy> {
         let copy = claim.copies.mirror.target.as_ref()?;
         let is_current = |mirror: &Mirror| {
             mirror.target.as_ref() == Some(copy)
@@ -156,7 +147,7 @@ impl Volume<'_> {
 
     /// Returns the MiB that the tasks are expected to need.
     pub fn expected_mib(&self) -> u64 {
-        let tasks = self.tasks().map(|task| (&task.id, task)).cold_collect::<BTreeMap<_, _>>();
+        let tasks = self.tasks().map(|task| (&task.id, task)).collect::<BTreeMap<_, _>>();
         tasks.values().map(|task| task.app.resources().mem_mib + self.state.unreserved_mib_of(task)).sum()
     }
 
@@ -180,7 +171,7 @@ impl Volume<'_> {
     }
 
     /// Returns an app whose definition asks for the mirrors.
-    pub fn asking_app(&self) -> Option<&AppId> {
+    pub(crate) fn asking_app(&self) -> Option<&AppId> {
         self.apps.values().find(|app| asks_for_mirror(app)).map(|app| &app.id)
     }
 
@@ -223,8 +214,6 @@ impl Volume<'_> {
         agent.id != source.id
             && agent.presence == Presence::NotLost
             && !agent.is_draining()
-            && agent.supports_mirrors()
-            && source.supports_mirrors()
             && (is_open || self.check_fit(agent).is_ok())
     }
 

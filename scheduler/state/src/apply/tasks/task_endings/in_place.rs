@@ -8,6 +8,7 @@ use super::Ending;
 use crate::apply::ApplyContext;
 use crate::apply::tasks::reports::truncated;
 use crate::model::{Condition, Goal, KillReason, MostlyEmpty, State, Task};
+use crate::past::OldRule;
 
 /// Time from its placement in which a task may crash because another app of its deployment is still starting.
 const PEERS_START_MILLIS: u64 = 60_000;
@@ -51,22 +52,24 @@ impl State {
     fn excuses_crash(&self, task: &Task) -> bool {
         let change = self.deployment_of(&task.app.id);
         let actions = change.into_iter().flat_map(|change| change.actions());
-        let patience = |peer: &AppId| match self.app(peer).filter(|_| self.feature_level().since_0_6()) {
-            Some(entry)
-                if entry.app.run_to_completion
-                    && task.app.dependencies.iter().any(|id| id == peer.as_str()) =>
-            {
-                0
-            }
-            Some(entry) if entry.app.schedule.is_some() => 0,
-            Some(entry)
-                if entry.app.upgrade_strategy.minimum_health_capacity >= 1.0
-                    && change.is_some_and(|change| change.created_apps().all(|created| created != peer)) =>
-            {
-                PEERS_UPDATE_MILLIS
-            }
-            _ => PEERS_START_MILLIS,
-        };
+        let patience =
+            |peer: &AppId| match self.app(peer).filter(|_| !self.follows(OldRule::CrashesWaitForEveryPeer)) {
+                Some(entry)
+                    if entry.app.run_to_completion
+                        && task.app.dependencies.iter().any(|id| id == peer.as_str()) =>
+                {
+                    0
+                }
+                Some(entry) if entry.app.schedule.is_some() => 0,
+                Some(entry)
+                    if entry.app.upgrade_strategy.minimum_health_capacity >= 1.0
+                        && change
+                            .is_some_and(|change| change.created_apps().all(|created| created != peer)) =>
+                {
+                    PEERS_UPDATE_MILLIS
+                }
+                _ => PEERS_START_MILLIS,
+            };
         let patience =
             actions.filter(|action| action.app != task.app.id).map(|action| patience(&action.app)).max();
         task.app.run_to_completion || self.now.millis_since(task.staged_at) < patience.unwrap_or(0)

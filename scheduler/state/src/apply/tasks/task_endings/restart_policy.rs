@@ -7,6 +7,7 @@ use spec::wire::{RestartStage, TaskState};
 use super::Ending;
 use crate::apply::ApplyContext;
 use crate::model::{AppPhase, Deployment, Event, Goal, Outcome, Task, TaskInputs};
+use crate::past::OldRule;
 
 /// What the end of a task means for its instance.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,7 +88,7 @@ impl ApplyContext<'_> {
     fn stays_stopped(&self, task: &Task) -> bool {
         task.goal == Goal::Restarting
             && task.restart_stage() == RestartStage::Stopped
-            && self.state.feature_level().since_0_6()
+            && !self.state.follows(OldRule::TransfersStartStoppedTasks)
             && self.state.shared_claims(&task.app).any(|claim| claim.is_held())
     }
 

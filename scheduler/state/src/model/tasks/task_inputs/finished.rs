@@ -36,7 +36,7 @@ impl AppEntry {
     }
 
     /// Returns the counts of the configuration of a definition.
-    pub fn finished_of(&self, app: &App) -> FinishedCounts {
+    pub(crate) fn finished_of(&self, app: &App) -> FinishedCounts {
         if app.schedule.is_some() {
             return self.finished_between_runs(app);
         }
@@ -61,7 +61,7 @@ impl AppEntry {
     }
 
     /// Returns how many of `count` further tasks of a definition are left if finished instances get none.
-    pub fn without_finished(&self, definition: &App, count: u32) -> u32 {
+    pub(crate) fn without_finished(&self, definition: &App, count: u32) -> u32 {
         match self.finished_of(definition).total() {
             0 => count,
             finished if definition.config_version() != self.app.config_version() => {
