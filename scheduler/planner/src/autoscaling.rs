@@ -18,7 +18,7 @@ use spec::wire::ResourceUsage;
 use state::{AppEntry, FailureKind, ScaleDecision, ScaleMetric, ScaleReason, State};
 
 /// Time for which the demand has to be higher before a step up.
-pub const UP_AFTER: Duration = Duration::from_secs(4);
+pub(crate) const UP_AFTER: Duration = Duration::from_secs(4);
 /// Time for which it has to be lower before a step down.
 pub const DOWN_AFTER: Duration = Duration::from_secs(300);
 /// The beginning of that time, in which the load may still have been falling. It does not count for the size of the step.

@@ -27,9 +27,6 @@ impl MemoryEstimator {
         now: Timestamp,
         mut used_mib: impl FnMut(&AppId) -> Option<u64>,
     ) -> Vec<(AppId, Option<u64>)> {
-        if !state.feature_level().since_0_6() {
-            return Vec::new();
-        }
         let is_old = |at: Timestamp| now.millis_since(at) >= DAYS_KEPT * DAY_MILLIS;
         // A container that has exited stays a task, and uses nothing.
         let has_exited = |app: &AppId| {

@@ -17,11 +17,14 @@ use super::{
     ClockJump, ControlSettings, IngressBackends, LeaderMemory, PrePullRequest, apps::successors, reconcile,
     split_command,
 };
+use crate::bad_releases::{IngressReports, VisitorTrials};
 use crate::placement::{QueueReport, RunReasons};
 use crate::queue::QueueView;
 
 /// Maximum time between two decisions. It bounds the delay if a wake-up is lost.
 const IDLE_MAX: Duration = Duration::from_secs(5);
+/// The same while a release is on trial, since the reports of ingresses wake nobody.
+const TRIAL_PAUSE: Duration = Duration::from_millis(250);
 /// Pause after a command that could not be proposed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -85,6 +88,16 @@ impl ControlLoop {
         self.memory.ingress = backends;
     }
 
+    /// Counts what visitors have got since the last call.
+    pub fn on_ingress_reports(&mut self, state: &State, reports: &IngressReports, now: Timestamp) {
+        self.memory.on_ingress_reports(state, reports, now);
+    }
+
+    /// Returns what this leader knows of visitors.
+    pub fn visitors(&mut self) -> &mut VisitorTrials {
+        &mut self.memory.visitors
+    }
+
     /// Records for how long clients may have cached the tasks that have left the names of apps.
     pub fn on_cached_names(&mut self, state: &State, found: Vec<(AppId, super::CachedNames)>) {
         self.memory.set_cached_names(state, found);
@@ -133,7 +146,9 @@ impl ControlLoop {
         let mut result = reconcile(state, &mut self.memory, now, seed, &self.settings);
         if result.commands.is_empty() {
             let pause = result.next_due.map_or(IDLE_MAX, |due| Duration::from_millis(due.millis_since(now)));
-            return NextAction::Wait(pause.min(IDLE_MAX));
+            let pause_max =
+                if self.memory.visitors.awaits_reports(state, now) { TRIAL_PAUSE } else { IDLE_MAX };
+            return NextAction::Wait(pause.min(pause_max));
         }
         result.commands.iter_mut().for_each(|command| order_kills(state, command));
         let commands: Vec<Command> = result.commands.into_iter().flat_map(split_command).collect();

@@ -17,6 +17,7 @@ use super::tasks::lost_places::LostPlaces;
 use super::traffic::ingress_backends::IngressBackends;
 use super::traffic::kill_delay::CachedNames;
 use super::work_queue::WorkQueue;
+use crate::bad_releases::{IngressReports, VisitorTrials};
 use crate::placement::{AgentIndex, FailedAgent, QueueReport, Reservation, TaskDemand};
 use crate::queue::{PlacementQueue, TurnResult};
 
@@ -41,6 +42,8 @@ pub struct LeaderMemory {
     pub(super) conditions: Arc<AgentConditions>,
     /// The backends that ingresses use.
     pub ingress: Arc<IngressBackends>,
+    /// What the visitors of changed apps get.
+    pub visitors: VisitorTrials,
     /// What name servers have said of the apps whose tasks have lately left their names.
     pub(super) cached_names: OrdMap<AppId, CachedNames>,
     /// The agents on which tasks have failed recently.
@@ -80,6 +83,13 @@ impl LeaderMemory {
             self.failed_agents.on_event(event, applied.at);
             self.index.reclamation.on_event(event, applied.at);
             self.lost_places.on_event(event, applied.at);
+        }
+    }
+
+    /// Counts what ingresses have reported since the last call, and marks the apps dirty whose new tasks have failed by that.
+    pub fn on_ingress_reports(&mut self, state: &State, reports: &IngressReports, now: Timestamp) {
+        for app in self.visitors.observe(state, &self.conditions, reports, now) {
+            self.queue.mark_dirty(&app);
         }
     }
 

@@ -9,7 +9,7 @@
 //!
 //! `app_view` is one app as one pass sees it, and `actions` is what the pass has decided. `work_queue` has the apps to examine,
 //! and tracks the steps of deployments. `scale`, `rolling_update` and `kill_selection` bring the number of tasks to what is
-//! wanted, `releases` watches new tasks and decides about canaries and stopped deployments, `successors` keeps old tasks until
+//! wanted, `releases` watches new tasks and decides about canaries and stopped deployments (`apps` has a worked case), `successors` keeps old tasks until
 //! the next ones can start, `per_agent` decides about apps that run on every agent, `kill_delay` has tasks that clients use leave
 //! DNS before they end, `failing_tasks` replaces unhealthy, overdue and unreachable tasks, `migrate` moves tasks away from
 //! drained agents, and `place_tasks` has missing tasks placed, if possible not on the agents in `failed_agents`. `runs` does all
@@ -153,7 +153,9 @@ pub fn reconcile(
         };
         let resources_wanted_on =
             memory.queue.take_resource_request(&app).filter(|_| !is_any_silent_or_disconnected);
+        let ruling = state.app(&app).and_then(|entry| memory.visitors.ruling(entry)).cloned();
         let view = AppView {
+            ruling: ruling.as_ref(),
             clock_jumps,
             term_began,
             conditions: &conditions,
@@ -200,6 +202,9 @@ pub fn reconcile(
 #[doc(hidden)]
 pub fn decide(view: &AppView<'_>) -> AppActions {
     let mut actions = AppActions::default();
+    if apps::visitors::reject_new_tasks(view, &mut actions) {
+        return actions;
+    }
     tasks::failing_tasks::handle_unreachable(view, &mut actions);
     tasks::failing_tasks::replace_overdue(view, &mut actions);
     tasks::failing_tasks::replace_stranded(view, &mut actions);

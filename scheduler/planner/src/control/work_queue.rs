@@ -210,6 +210,7 @@ impl WorkQueue {
             | Event::Evicted { .. }
             | Event::Autoscaled { .. }
             | Event::TimeSetBack
+            | Event::OpeningsChanged
             | Event::QuotaChanged { .. } => {}
         }
     }

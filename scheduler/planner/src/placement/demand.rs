@@ -19,11 +19,11 @@ pub struct Priority {
 
 impl Priority {
     /// A run with roles that has lost places.
-    pub const DISPLACED_GANG: Self = Self { level: 0, rank: 3 };
+    pub(crate) const DISPLACED_GANG: Self = Self { level: 0, rank: 3 };
     /// An app that replaces tasks.
     pub const SERVICE: Self = Self { level: 0, rank: 2 };
     /// An app that is new or gets more tasks.
-    pub const GROWING_SERVICE: Self = Self { level: 0, rank: 1 };
+    pub(crate) const GROWING_SERVICE: Self = Self { level: 0, rank: 1 };
     /// Any other run.
     pub const RUN: Self = Self { level: 0, rank: 0 };
 
@@ -66,7 +66,7 @@ pub struct TaskDemand {
 
 /// Tasks that get their places in one turn.
 #[derive(Clone, Copy, Debug)]
-pub struct Demand<'a> {
+pub(crate) struct Demand<'a> {
     /// When it has its turn. Of demands with equal priorities, the first in the list goes first.
     pub priority: Priority,
     /// What the tasks belong to.
@@ -120,7 +120,7 @@ impl<'a> Demand<'a> {
 
 /// Something on one agent that demands have to leave to an app or a run.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Reservation {
+pub(crate) struct Reservation {
     /// Whom it is for.
     pub holder: Owner,
     /// The agent.
@@ -131,7 +131,7 @@ pub struct Reservation {
     pub against: Priority,
 }
 
-/// What a [`Reservation`] keeps.
+/// What a `Reservation` keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReservedPart {
     /// A port that an app asks for by number. Only apps that were never fully deployed have to leave it.

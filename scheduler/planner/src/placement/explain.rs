@@ -73,7 +73,7 @@ impl QueueReport {
     }
 
     /// Records what the tasks wait for besides agents. Over a maximum it does not matter what agents lack.
-    pub fn set_obstacle(&mut self, obstacle: PlacementReason) {
+    pub(crate) fn set_obstacle(&mut self, obstacle: PlacementReason) {
         if matches!(obstacle, PlacementReason::OverMaximum(_)) {
             (self.last_agents, self.without_runtime) = (RejectCounts::default(), 0);
             self.sample.clear();
@@ -313,7 +313,7 @@ fn lack(
             let closed = agent.reason_against(requirements.runtime);
             closed.map_or(AgentLack::TasksMax(index.tasks_max), AgentLack::Closed)
         }
-        Reason::InsufficientCpus if needed.cpus_milli == CPUS_MILLI_DEFAULT && !requirements.is_for_run() => {
+        Reason::InsufficientCpus if needed.cpus_milli == CPUS_MILLI_DEFAULT && !requirements.is_for_run => {
             AgentLack::DefaultCpus(cpus())
         }
         Reason::InsufficientCpus => AgentLack::Amount(cpus()),

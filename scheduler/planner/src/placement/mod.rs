@@ -1,6 +1,6 @@
 //! Chooses agents for tasks. Pure: a function of the state, the demand, the time and a seed.
 //!
-//! [`place_all`] places a list of demands (`demand`): earlier placements count for later ones, and the cost of a
+//! `place_all` places a list of demands (`demand`): earlier placements count for later ones, and the cost of a
 //! task does not grow with the number of tasks placed already. Whether a task fits on an agent is decided by
 //! `feasibility` alone; this module narrows the search and ranks agents.
 //!
@@ -27,10 +27,12 @@ mod tests;
 pub use agent_index::AgentIndex;
 
 pub(crate) use demand::needs_named;
-pub use demand::{Demand, DemandKind, Priority, Reservation, ReservedPart, TaskDemand};
+pub(crate) use demand::{Demand, Reservation};
+pub use demand::{DemandKind, Priority, ReservedPart, TaskDemand};
 pub use explain::*;
 pub(crate) use plan::Planner;
-pub use plan::{FailedAgent, PlacementPlan, PlanOptions, place, place_all};
+pub(crate) use plan::place_all;
+pub use plan::{FailedAgent, PlacementPlan, PlanOptions, place};
 pub use reason::{AgentLack, AmountLack, DeclinedAgents, OverMaximum, PlacementReason, PortLack};
 pub use score::PlacementPolicy;
 pub(crate) use score::TASK_CPUS_MILLI;

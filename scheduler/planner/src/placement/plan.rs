@@ -69,7 +69,7 @@ pub fn place(
 }
 
 /// Places demands, the highest priority first. Returns a plan for each, in the order of the list.
-pub fn place_all(
+pub(crate) fn place_all(
     index: &mut AgentIndex,
     state: &State,
     demands: &[Demand<'_>],
@@ -306,7 +306,7 @@ impl<'a> Planner<'a> {
     /// Places as many tasks of one template as fit. Each of the `homes` is tried first, for one task.
     fn place_template(&mut self, demand: &TaskDemand, mut requirements: Requirements, homes: &[AgentId]) {
         let (template, state, seed) = (demand.app.template(), self.state, self.next_seed());
-        if !requirements.is_for_run() {
+        if !requirements.is_for_run {
             let is_own = |it: &Reservation| matches!(&it.holder, Owner::App(app) if app == template.id());
             self.release(|it| matches!(it.part, ReservedPart::Amounts(_)) && is_own(it));
         }
@@ -459,7 +459,7 @@ impl<'a> Planner<'a> {
     }
 
     fn unreserved_mib(&self, template: Template<'_>, requirements: &Requirements) -> u64 {
-        let has_estimate = !self.state.memory_estimates.is_empty() && !requirements.is_for_run();
+        let has_estimate = !self.state.memory_estimates.is_empty() && !requirements.is_for_run;
         if has_estimate { self.state.unreserved_mib(template.id(), template.resources().mem_mib) } else { 0 }
     }
 

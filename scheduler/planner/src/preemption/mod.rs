@@ -67,7 +67,7 @@ pub struct Victims {
 }
 
 /// The searches of one pass, in the order of the queue. What one finds is not offered to the next.
-pub struct RoomSearch<'a> {
+pub(crate) struct RoomSearch<'a> {
     state: &'a State,
     options: PlanOptions<'a>,
     /// Read by the first search that needs it.
@@ -100,7 +100,7 @@ impl<'a> RoomSearch<'a> {
     }
 
     /// Forgets all placements, holds and room that it was told of or has found. Victims still count as stopping.
-    pub fn forget_claims(&mut self) {
+    pub(crate) fn forget_claims(&mut self) {
         let sites = self.occupancy.iter_mut().flat_map(|occupancy| &mut occupancy.sites);
         sites.for_each(|site| site.claim = SiteClaim::default());
         self.new_placements.clear();
@@ -111,7 +111,7 @@ impl<'a> RoomSearch<'a> {
     }
 
     /// Takes account of a placement that is not in the state yet.
-    pub fn add_placement(&mut self, app: &Arc<App>, placement: &Placement) {
+    pub(crate) fn add_placement(&mut self, app: &Arc<App>, placement: &Placement) {
         self.add_to_groups(app.id.as_str(), &app.resources_with_volumes(), app.best_effort);
         if !app.best_effort {
             self.new_placements.push((app.clone(), placement.clone()));
@@ -119,7 +119,7 @@ impl<'a> RoomSearch<'a> {
     }
 
     /// Takes account of what is held on an agent for work that is ahead in the queue.
-    pub fn add_hold(&mut self, holder: &Owner, agent: &AgentId, amounts: Amounts) {
+    pub(crate) fn add_hold(&mut self, holder: &Owner, agent: &AgentId, amounts: Amounts) {
         self.add_to_groups(&holder.path(), &amounts.resources, false);
         self.new_holds.push((agent.clone(), amounts));
     }
@@ -131,7 +131,7 @@ impl<'a> RoomSearch<'a> {
 
     /// Finds room by evicting as little, and of as low a priority, as it can. Tasks that are stopping count as room, so that
     /// another search for the same demand evicts no more. `None` if the demand may not evict, or would gain nothing by it.
-    pub fn by_evicting(&mut self, owner: &Owner, demand: &Demand<'_>) -> Option<Room> {
+    pub(crate) fn by_evicting(&mut self, owner: &Owner, demand: &Demand<'_>) -> Option<Room> {
         let (state, priority) = (self.state, self.state.priority_of_owner(owner));
         let guaranteed = self.guaranteed_count(owner, demand);
         if guaranteed == 0 && !self.has_lower(priority)
@@ -147,7 +147,11 @@ impl<'a> RoomSearch<'a> {
         let allowance = |(group, maximum, used)| Allowance::of(occupancy, group, maximum, used);
         let allowances: Vec<_> = maxima.into_iter().map(allowance).collect();
         let group = occupancy.groups.get(&state.share_group_of(owner)).copied();
-        let terms = EvictionTerms::new(state, occupancy, Evictor { owner, priority, group, guaranteed });
+        let terms = EvictionTerms::new(
+            state,
+            occupancy,
+            Evictor { owner, priority, scope: state.eviction_scope(owner), group, guaranteed },
+        );
         let mut choice = choose(occupancy, &batches, demand.needs_all, &allowances, terms);
         if choice.is_none() && mutants::is_enabled(Mutant::EvictInVain) {
             let mut occupants = occupancy.occupants.iter();
@@ -179,16 +183,17 @@ impl<'a> RoomSearch<'a> {
 
     /// Finds the room that is free soonest, as runs and stopping tasks end. Services of lower priority count as well, since they
     /// are evicted once that is enough. `None` if the demand would not fit even without all these, or is over a maximum.
-    pub fn by_waiting(&mut self, owner: &Owner, demand: &Demand<'_>) -> Option<Room> {
+    pub(crate) fn by_waiting(&mut self, owner: &Owner, demand: &Demand<'_>) -> Option<Room> {
         let rooms = self.maxima(owner).into_iter().map(|(_, maximum, used)| maximum.minus(&used));
         let batches = self.batches(demand, room_under(rooms))?;
         let priority = self.state.priority_of_owner(owner);
         if self.has_lower(priority) {
             self.occupancy().add_services();
         }
+        let scope = self.state.eviction_scope(owner);
         let occupancy = &*self.occupancy();
-        let choice =
-            choose(occupancy, &batches, demand.needs_all, &[], WaitingTerms { occupancy, owner, priority })?;
+        let terms = WaitingTerms { occupancy, owner, priority, scope };
+        let choice = choose(occupancy, &batches, demand.needs_all, &[], terms)?;
         Some(self.take(owner, &batches, choice))
     }
 
@@ -366,7 +371,7 @@ fn lowest_priority(state: &State) -> i32 {
 }
 
 /// Returns the time before which an app or a run evicts nothing, because it was evicted itself; `None` if it never was.
-pub fn may_evict_at(state: &State, owner: &Owner) -> Option<Timestamp> {
+pub(crate) fn may_evict_at(state: &State, owner: &Owner) -> Option<Timestamp> {
     let evictions = match owner {
         Owner::App(app) => &state.apps.get(app)?.evictions,
         Owner::Run(run) => &state.runs.get(&**run)?.info.evictions,

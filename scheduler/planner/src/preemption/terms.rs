@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use base::ids::Owner;
+use base::ids::{GroupId, Owner};
 use base::time::Timestamp;
 use spec::primitives::resources::Resources;
 use state::State;
 
-use super::occupancy::{Occupancy, Occupant};
+use super::occupancy::{Occupancy, Occupant, Tenant};
 
 /// What an eviction does besides ending tasks, from the least to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,11 +91,18 @@ pub(super) trait Terms {
     fn count_placed(&mut self) {}
 }
 
+/// Whether the priority of work whose evictions are confined to `scope` counts against a tenant.
+fn is_in_scope(tenant: &Tenant<'_>, scope: Option<&GroupId>) -> bool {
+    scope.is_none_or(|group| group.contains(&tenant.owner.path()))
+}
+
 /// Nothing is evicted: tasks that are stopping leave, and so do other runs sooner or later.
 pub(super) struct WaitingTerms<'a> {
     pub(super) occupancy: &'a Occupancy<'a>,
     pub(super) owner: &'a Owner,
     pub(super) priority: i32,
+    /// See [`State::eviction_scope`].
+    pub(super) scope: Option<&'a GroupId>,
 }
 
 impl Terms for WaitingTerms<'_> {
@@ -104,7 +111,7 @@ impl Terms for WaitingTerms<'_> {
         let tenant = &self.occupancy.tenants[occupant.tenant];
         let leaves = self.occupancy.gives_way(occupant, self.owner, self.priority)
             || matches!(tenant.owner, Owner::Run(_)) && tenant.owner != self.owner
-            || tenant.priority < self.priority;
+            || tenant.priority < self.priority && is_in_scope(tenant, self.scope);
         leaves.then(|| VacancyPrice::of_waiting(occupant))
     }
 }
@@ -127,6 +134,8 @@ pub(super) fn guaranteed_part(amounts: &Resources, guarantee: &Resources) -> Res
 pub(super) struct Evictor<'a> {
     pub(super) owner: &'a Owner,
     pub(super) priority: i32,
+    /// See [`State::eviction_scope`].
+    pub(super) scope: Option<&'a GroupId>,
     /// The number of its share group, if that has occupants.
     pub(super) group: Option<usize>,
     /// Number of its tasks that its group's guarantee covers.
@@ -170,7 +179,8 @@ impl Terms for EvictionTerms<'_> {
         let (share, guarantee) = &self.shares[tenant.group];
         let is_guaranteed = is_within(share, guarantee);
         let has_borrowed = evictor.guaranteed > 0 && evictor.group != Some(tenant.group) && !is_guaranteed;
-        if tenant.priority > evictor.priority || tenant.priority == evictor.priority && !has_borrowed {
+        let is_outranked = tenant.priority < evictor.priority && is_in_scope(tenant, evictor.scope);
+        if tenant.priority > evictor.priority || !is_outranked && !has_borrowed {
             return None;
         }
         if occupant.is_healthy && tenant.needed > 0 && self.healthy[occupant.tenant] <= tenant.needed {

@@ -36,6 +36,13 @@
 //!
 //! `tests/control/elastic.rs` plays this case. After a change here, run the simulator: I27 to I30 check maxima, victims and idle room
 //! without using this code.
+//!
+//! # Cost
+//!
+//! Runs with the same requirements wait in one line, so one failed attempt decides for all of them. A search reads every task, so
+//! `room` rations searches by the size of the cluster. Reservations and holds under a quota's maximum keep nothing on agents.
+//! Best-effort tasks are counted apart from reservations: `reclamation.rs` derives their capacity, and the agent's
+//! `core/memory_pressure.rs` evicts them.
 
 mod backfill;
 mod hold;

@@ -19,6 +19,7 @@ fn grouped(cluster: &TestCluster, count: usize) -> (Vec<ProblemGroup>, usize) {
         volume_findings: &[],
         failing_routes: const { &std::collections::BTreeMap::new() },
         outlook: const { &std::collections::BTreeMap::new() },
+        rejected_logins: const { &std::collections::BTreeMap::new() },
         host_addresses: const { &std::collections::BTreeMap::new() },
         blocked_transfers: &[],
         masters: &[],

@@ -25,7 +25,7 @@ impl Client {
         };
         let project =
             cluster.state.project_name("/shop").map(|_| base::ids::GroupId::parse("/shop").unwrap());
-        let change = Change { version, apps: ids, removed: Vec::new(), project };
+        let change = Change { version, apps: ids, removed: Vec::new(), project, is_unknown: false };
         let mut client = Self { change, patience: Patience::default(), ending: None };
         client.look(cluster);
         client
@@ -39,6 +39,7 @@ impl Client {
             reports: &Default::default(),
             agents: &ObservedConditions::default(),
             failing_routes: &FailingRoutes::new(),
+            trials: cluster.memory.visitors.reports(),
             ending: self.ending.as_ref(),
             starting: &BTreeSet::new(),
             unserved: &|_| None,

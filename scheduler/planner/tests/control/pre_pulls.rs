@@ -48,8 +48,7 @@ fn request(cluster: &mut TestCluster) -> PrePullRequest {
 
 #[test]
 fn an_old_task_stays_until_the_agent_of_the_next_one_has_its_image() {
-    let old_agent = || Err(StreamError::Outdated("it does not know the request".to_owned()));
-    for (agents, answer) in [(1, Ok(())), (3, Ok(())), (1, old_agent())] {
+    for agents in [1, 3] {
         let (mut cluster, id, before) = settled(agents);
         cluster.deploy(vec![web("web:2", json!({}))]);
         let request = request(&mut cluster);
@@ -59,7 +58,7 @@ fn an_old_task_stays_until_the_agent_of_the_next_one_has_its_image() {
         let wait = first_wait(&cluster);
         let reason = format!("the old task stays until {host} has pulled image web:2");
         assert_eq!((wait.cause, wait.count, wait.reason.to_string()), (WaitCause::Start, 1, reason));
-        cluster.answer_pre_pull(&request, answer);
+        cluster.answer_pre_pull(&request, Ok(()));
         cluster.assert_settles_within(MINUTE, &id, 1);
         let task = cluster.state.tasks_of(&id).next().unwrap();
         assert_eq!((&task.agent, task.app.version), (&request.agent, request.app.version));

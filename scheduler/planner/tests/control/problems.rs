@@ -50,6 +50,7 @@ pub(super) fn found_beside(
         volume_findings: &[],
         failing_routes: const { &std::collections::BTreeMap::new() },
         outlook: const { &std::collections::BTreeMap::new() },
+        rejected_logins: const { &std::collections::BTreeMap::new() },
         host_addresses: const { &std::collections::BTreeMap::new() },
         blocked_transfers: &[],
         masters: &[],

@@ -352,7 +352,7 @@ fn roll_back(cluster: &mut TestCluster) {
     cluster.change(vec![App::clone(&restored)], |deploy| deploy.force = true);
 }
 
-/// Takes the only deployment back, as `clusterctl deployments --cancel` does.
+/// Takes the only deployment back, as `clusterctl deployments cancel` does.
 fn revert(cluster: &mut TestCluster) {
     let id = cluster.state.deployments.keys().next().copied().expect("it goes on");
     let deployment = DeploymentId(Uuid::from_u128(1 << 100));

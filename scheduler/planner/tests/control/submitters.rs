@@ -15,6 +15,7 @@ fn start_as(cluster: &mut TestCluster, name: &str, count: usize) -> Vec<RunId> {
         request: String::new(),
         wipes: false,
         overrides_protection: false,
+        codes_refusal: false,
     };
     let start = Command::Job(JobCommand::Start { job: JobId::parse("lab.work").unwrap(), planned_for: None });
     let outcomes = cluster.apply(vec![start.requested_by(by); count]);

@@ -412,23 +412,19 @@ fn set_presence(state: &mut State, presence: Presence, since: Timestamp) {
 fn no_task_takes_the_place_of_one_that_its_agent_may_not_have_ended_yet() {
     let at = |seconds: u64| Timestamp::from_millis(seconds * 1000);
     // `expungeAfterSeconds` and `stopAfterSeconds`; when the leader began, when the agent was declared lost after 75 s, and
-    // when the task is expunged. The end of the task may take 3 s. 7 s and 1 % are added, or 30 s for an agent of 0.3.
-    for (version, expunge, stop, began, lost, expunged) in [
-        ("0.3.0", 0, 30, 1, 100, 100),
-        ("0.3.0", 300, 30, 1, 100, 400),
-        ("0.3.0", 0, 60, 1, 100, 118),
-        ("0.3.0", 0, 3600, 1, 100, 3658),
-        ("0.4.0", 0, 60, 1, 100, 100),
-        ("0.4.0", 0, 3600, 1, 100, 3671),
+    // when the task is expunged. The end of the task may take 3 s. 7 s and 1 % are added.
+    for (expunge, stop, began, lost, expunged) in [
+        (0, 30, 1, 100, 100),
+        (300, 30, 1, 100, 400),
+        (0, 60, 1, 100, 100),
+        (0, 3600, 1, 100, 3671),
         // An earlier leader has declared it lost, maybe with another timeout and another clock.
-        ("0.3.0", 0, 60, 200, 100, 293),
-        ("0.3.0", 500, 60, 200, 100, 600),
-        ("0.4.0", 0, 100, 200, 100, 311),
+        (500, 60, 200, 100, 600),
+        (0, 100, 200, 100, 311),
     ] {
-        let text = format!("{version} {expunge} {stop} {began} {lost}");
+        let text = format!("{expunge} {stop} {began} {lost}");
         let mut state = fixture::cluster(&[("a", "")]);
-        let agent = Arc::make_mut(state.agents.get_mut(&AgentId::new("a")).unwrap());
-        Arc::make_mut(&mut agent.info).version = version.to_owned();
+
         let strategy = json!({"instances": 1, "unreachableStrategy": stopped(expunge, stop)});
         let app = fixture::add_app(&mut state, app("/web", strategy));
         let task = fixture::add_task(&mut state, &app, &AgentId::new("a"), &[]);

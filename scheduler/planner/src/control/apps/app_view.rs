@@ -13,6 +13,7 @@ use state::feasibility::exceeds_agents;
 use state::{ActionKind, AppEntry, AppPhase, Deployment, LaunchDelay, State, Task};
 
 use super::successors::AppSuccessors;
+use crate::bad_releases::Ruling;
 use crate::control::ControlSettings;
 use crate::control::tasks::place_tasks::ReturnedAgents;
 use crate::control::traffic::ingress_backends::IngressBackends;
@@ -40,6 +41,8 @@ pub struct AppView<'a> {
     pub conditions: &'a AgentConditions,
     /// The backends that ingresses use.
     pub ingress: Option<&'a IngressBackends>,
+    /// What visitors have decided about the new tasks.
+    pub ruling: Option<&'a Ruling>,
     /// For how long clients may have cached the tasks that have left the names of the app, if that is known.
     pub cached_names: Option<CachedNames>,
     /// The agents that are back while others still look for the leader.
@@ -123,6 +126,7 @@ impl<'a> AppView<'a> {
             term_began: Timestamp::default(),
             conditions: &NO_CONDITIONS,
             ingress: None,
+            ruling: None,
             cached_names: None,
             returned: None,
             successors: None,
@@ -154,6 +158,7 @@ impl<'a> AppView<'a> {
             term_began: Timestamp::default(),
             conditions: &NO_CONDITIONS,
             ingress: None,
+            ruling: None,
             cached_names: None,
             returned: None,
             successors: None,

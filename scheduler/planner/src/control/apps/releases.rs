@@ -17,6 +17,7 @@ use state::{
 };
 
 use super::app_view::AppView;
+use super::visitors;
 use crate::control::actions::AppActions;
 use crate::control::work_queue::WorkQueue;
 use crate::control::{RECHECK_MILLIS, TASKS_EXAMINED_MAX, machines::migrate, tasks::kill_selection};
@@ -28,6 +29,9 @@ const REVERT_RETRY_MILLIS: u64 = 10_000;
 /// watched until they are promoted or stopped, and tasks whose agents do not answer until these do.
 pub(in crate::control) fn end_watch(view: &AppView<'_>, actions: &mut AppActions) {
     let Some(entry) = view.entry else { return };
+    if visitors::prolong_watch(view, actions) {
+        return;
+    }
     let has_canaries = view.state.deployment_of(view.id).is_some_and(|one| one.has_canaries(view.id));
     let is_canary =
         |task: &Task| has_canaries && !task.is_outdated(&entry.app) || is_superseded_canary(view, task);
@@ -115,9 +119,7 @@ fn counts_as_instance(view: &AppView<'_>, task: &Task) -> bool {
 /// changes. The same one may be deployed again after a person has cancelled its release without going back. What was wrong may be
 /// mended, such as the image, so the deployment begins without the delay, and does not stop for these failures.
 pub(in crate::control) fn has_earlier_delay(view: &AppView<'_>, deployment: &Deployment) -> bool {
-    // Delays of 0.2 do not have the time.
-    let has_time = view.state.feature_level().since_0_3();
-    let delay = view.entry.and_then(|entry| entry.delay).filter(|_| has_time);
+    let delay = view.entry.and_then(|entry| entry.delay);
     delay.is_some_and(|delay| delay.grown_at < deployment.version)
 }
 
@@ -206,11 +208,14 @@ pub(in crate::control) fn run_canaries(view: &AppView<'_>, app: &App, actions: &
         return;
     }
     let promotion = promotion_time(view, app);
-    if promotion.is_some_and(|at| at <= view.now) {
-        actions.promote = Some(app.id.clone());
-        return;
+    match promotion {
+        Some(at) if at > view.now => actions.set_due(at),
+        Some(_) if !visitors::prolong_watch(view, actions) => {
+            actions.promote = Some(app.id.clone());
+            return;
+        }
+        _ => {}
     }
-    promotion.into_iter().for_each(|at| actions.set_due(at));
     let kept =
         view.entry.filter(|_| !view.lacks_resources(app)).map(|entry| view.state.kept_instances(entry));
     end_surplus_old(view, app, kept.unwrap_or(app.instances), actions);

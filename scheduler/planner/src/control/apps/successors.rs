@@ -175,11 +175,9 @@ fn truncated(reason: &impl ToString) -> String {
 }
 
 /// Keeps old tasks that serve and would end before their successors have started, until the agents of the successors have the
-/// image. Tasks of drained agents also stay until their successors fit on other agents. At earlier feature levels no task is
-/// kept, since the masters could not stop the deployment if the image cannot be pulled.
+/// image. Tasks of drained agents also stay until their successors fit on other agents.
 pub(in crate::control) fn hold_kills(view: &AppView<'_>, actions: &mut AppActions) {
-    let entry = view.entry.filter(|_| view.state.feature_level().since_0_3());
-    let Some(entry) = entry.filter(|_| !actions.decommission.is_empty()) else { return };
+    let Some(entry) = view.entry.filter(|_| !actions.decommission.is_empty()) else { return };
     let app = view.state.allowed_placements(entry).definition;
     let has_image = app.runtime() == RuntimeKind::Docker;
     let waits = |task: &Task| {
@@ -498,13 +496,9 @@ pub fn on_answer(memory: &mut LeaderMemory, request: &PrePullRequest, answer: Re
     let successors = memory.successors.by_app.get_mut(&app.id);
     let successors = successors.filter(|successors| successors.app.version == app.version);
     if let Some(chosen) = successors.and_then(|successors| Arc::make_mut(successors).agents.get_mut(agent)) {
-        chosen.answer = Some(answer.or_else(|error| match error {
-            // Agents below protocol 8 pull the image when the task starts.
-            StreamError::Outdated(_) => Ok(()),
-            error => {
-                let may_pass = matches!(error, StreamError::Unavailable(_));
-                Err(SuccessorObstacle { reason: PlacementReason::Told(truncated(&error)), may_pass })
-            }
+        chosen.answer = Some(answer.map_err(|error| {
+            let may_pass = matches!(error, StreamError::Unavailable(_));
+            SuccessorObstacle { reason: PlacementReason::Told(truncated(&error)), may_pass }
         }));
         memory.queue.mark_dirty(&app.id);
     }

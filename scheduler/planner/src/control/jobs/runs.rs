@@ -336,9 +336,7 @@ fn examine_job(state: &State, id: &JobId, now: Timestamp) -> RunActions {
     let earliest = Timestamp::from_millis(now.millis().saturating_sub(deadline_millis));
     let due = schedule.latest_run(planned_until.max(earliest), now);
     let missed_until = due.map_or(now, |at| Timestamp::from_millis(at.millis().saturating_sub(1)));
-    if state.feature_level().since_0_4()
-        && let Some(starts) = missed_starts(schedule, planned_until, missed_until)
-    {
+    if let Some(starts) = missed_starts(schedule, planned_until, missed_until) {
         return RunActions::propose(JobCommand::Miss { job: id.clone(), starts });
     }
     match due {
@@ -364,8 +362,7 @@ fn moves_at_once(run: &Run, view: &AppView<'_>) -> bool {
         && run.info.array.is_none()
         && !run.job.is_elastic()
         && run.job.run.restart.requeue_interrupted != Some(false)
-        && !run.is_ending()
-        && view.state.feature_level().since_0_7();
+        && !run.is_ending();
     may_be_requeued && drained_task(view).is_some()
 }
 

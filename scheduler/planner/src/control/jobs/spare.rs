@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use base::cold::ColdSort;
 use base::time::Timestamp;
 use spec::wire::TaskState;
 use state::{Run, State, Task};
@@ -72,7 +71,7 @@ pub(super) fn examine_slow_indexes(state: &State, run: &Run, now: Timestamp, act
     let (mut slow, others): (Vec<_>, Vec<_>) = candidates.partition(|task| slow_at(task) <= now);
     actions.due = others.iter().map(|task| slow_at(task)).chain(actions.due).min();
 
-    slow.cold_sort_by_key(|task| task.staged_at);
+    slow.sort_by_key(|task| task.staged_at);
     slow.truncate(room);
     if !slow.is_empty() {
         actions.wish(SpareWish::BackupTasks(slow), now);
@@ -84,6 +83,6 @@ fn typical_millis(run: &Run) -> Option<u64> {
     let successes = run.info.attempts.iter().filter(|attempt| attempt.state == TaskState::Finished);
     let mut times: Vec<u64> =
         successes.map(|attempt| attempt.ended_at.millis_since(attempt.staged_at)).collect();
-    times.cold_sort();
+    times.sort();
     times.get(times.len() / 2).copied()
 }

@@ -36,7 +36,7 @@ pub(super) fn removal_time(state: &State, entry: &JobEntry) -> Option<Timestamp>
 /// Returns when the last run of an unused job has ended, if nothing is lost with the job that the history lacks.
 fn spent_since(state: &State, id: &JobId) -> Option<Timestamp> {
     let entry = state.job(id).filter(|entry| is_unused(state, entry))?;
-    if !state.feature_level().since_0_7() || state.saved_of_job(id).next().is_some() {
+    if state.saved_of_job(id).next().is_some() {
         return None;
     }
     entry.ended_runs().first().map(|run| run.ended_at)

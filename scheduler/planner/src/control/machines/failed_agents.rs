@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use base::backoff::Backoff;
 use base::ids::{AgentId, AppId};
 use base::time::Timestamp;
 use spec::wire::TaskState;
@@ -14,8 +15,8 @@ const MINUTE_MILLIS: u64 = 60 * 1000;
 /// Time after a failure in which the next one on the same agent continues the row. If no task has served there meanwhile, this
 /// time begins when the agent is no longer avoided.
 const ROW_MILLIS: u64 = 10 * MINUTE_MILLIS;
-/// How often the time doubles for which failures in a row keep tasks away from an agent: up to 32 minutes.
-const DOUBLINGS_MAX: u32 = 5;
+/// For how long failures in a row keep tasks away from an agent.
+const AVOIDED: Backoff = Backoff::from_millis(MINUTE_MILLIS, 32 * MINUTE_MILLIS);
 /// Maximum number of agents that are remembered for an app: those of the latest failures. Placement always ranks
 /// more agents than this.
 pub(in crate::control) const AGENTS_MAX: usize = 8;
@@ -38,7 +39,7 @@ impl Failures {
     /// Returns for how long after the last failure the agent is avoided: for a minute, and for twice as long with each after the
     /// third in a row. If it was longer at first, a restart would put the whole app on the other agents.
     fn avoided_millis(&self) -> u64 {
-        MINUTE_MILLIS << self.count.saturating_sub(3).min(DOUBLINGS_MAX)
+        AVOIDED.after(self.count.saturating_sub(3)).as_millis() as u64
     }
 
     /// Whether tasks of the app still prefer other agents. The launch delay is added, since the next task starts only after it. A

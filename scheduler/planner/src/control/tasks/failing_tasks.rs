@@ -11,8 +11,7 @@
 use base::time::Timestamp;
 use mutants::Mutant;
 use spec::app::{App, Operator, UnreachableStrategy};
-use spec::wire::{LEADER_OVERLAP_MILLIS, RENEWALS_SINCE, RestartStage, TaskState};
-use state::feasibility::speaks;
+use spec::wire::{LEADER_OVERLAP_MILLIS, RestartStage, TaskState};
 use state::{Condition, Goal, ImageCheck, KillReason, Presence, Task};
 
 use crate::control::RECHECK_MILLIS;
@@ -117,9 +116,7 @@ pub(in crate::control) fn replace_unconfirmed(view: &AppView<'_>, actions: &mut 
         .iter()
         .filter(|task| task.is_unconfirmed() && is_lost(task) && can_start_elsewhere(task));
     let unconfirmed: Vec<_> = unconfirmed.map(|task| (task.id.clone(), KillReason::Unconfirmed)).collect();
-    if !unconfirmed.is_empty() && view.state.feature_level().since_0_3() {
-        actions.restart.extend(unconfirmed);
-    }
+    actions.restart.extend(unconfirmed);
 }
 
 fn is_limited_per_machine(app: &App) -> bool {
@@ -157,10 +154,7 @@ pub(in crate::control) fn handle_unreachable(view: &AppView<'_>, actions: &mut A
 fn stopped_at(view: &AppView<'_>, task: &Task) -> Option<Timestamp> {
     let lease_over = task.app.lease_over_millis()?;
     let lost = view.state.agents.get(&task.agent).filter(|agent| agent.presence == Presence::Lost);
-    let stopped_after = match lost.is_some_and(|agent| speaks(&agent.info.version, RENEWALS_SINCE)) {
-        true => lease_over + LEADER_OVERLAP_MILLIS,
-        false => task.app.surely_stopped_after_millis()?,
-    };
+    let stopped_after = lease_over + LEADER_OVERLAP_MILLIS;
     Some(match lost {
         // The agent is back, and says next whether the task runs.
         None => view.now.plus_millis(RECHECK_MILLIS),

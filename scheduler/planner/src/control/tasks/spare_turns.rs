@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use base::cold::ColdSort;
 use base::ids::RunId;
 use base::time::Timestamp;
 use state::{GangPlacement, InstancePlace, JobCommand, Placement, Run, RunPlacement, State, Task};
@@ -40,7 +39,7 @@ impl SpareTurns<'_, '_> {
         let with_runs =
             requests.into_iter().filter_map(|request| Some((state.runs.get(&request.run)?, request)));
         let mut requests: Vec<_> = with_runs.collect();
-        requests.cold_sort_by_key(|(run, _)| (Reverse(state.priority_of_run(run)), run.info.created_at));
+        requests.sort_by_key(|(run, _)| (Reverse(state.priority_of_run(run)), run.info.created_at));
 
         let mut commands = Vec::new();
         for (run, SpareRequest { wish, places, .. }) in requests {

@@ -18,9 +18,7 @@ use crate::control::actions::AppActions;
 use crate::control::apps::app_view::AppView;
 use crate::control::{ControlSettings, machines::migrate};
 
-/// Longest wait for the traffic of ingresses, since a WebSocket may never end. It is the default timeout of a request.
-const DRAIN_MILLIS_MAX: u64 = 30_000;
-/// Time between two looks at a task that only waits for that traffic.
+/// Time between two looks at a task that only waits for the traffic of ingresses.
 const DRAIN_CHECK_MILLIS: u64 = 100;
 
 /// Time after the last answer has expired, for requests that have just begun and for tables that are a little behind.
@@ -61,7 +59,7 @@ fn has_traffic(view: &AppView<'_>, task: &Task) -> bool {
 /// Ends the tasks whose delay is over, and delays the end of others.
 pub(in crate::control) fn delay_kills(view: &AppView<'_>, actions: &mut AppActions) {
     end_due(view, actions);
-    let Some(entry) = view.entry.filter(|_| view.state.feature_level().since_0_3()) else {
+    let Some(entry) = view.entry else {
         return;
     };
     let is_serving = |id: &TaskId| view.state.tasks.get(id).is_some_and(|task| task.is_serving());
@@ -93,8 +91,10 @@ fn end_due(view: &AppView<'_>, actions: &mut AppActions) {
     for task in view.unsettled.iter().filter(|task| task.kill_delayed) {
         let since = view.on_current_clock(task.condition_since);
         let mut due = staying.map_or(since, |entry| end_of_delay(view, &entry.app, task));
-        if due <= view.now && staying.is_some() && has_traffic(view, task) {
-            due = since.plus_millis(DRAIN_MILLIS_MAX).min(view.now.plus_millis(DRAIN_CHECK_MILLIS));
+        if let Some(entry) = staying.filter(|_| due <= view.now && has_traffic(view, task)) {
+            due = since
+                .plus_millis(u64::from(entry.app.drain_seconds()) * 1000)
+                .min(view.now.plus_millis(DRAIN_CHECK_MILLIS));
         }
         let due = migrate::deadline(view, task).map_or(due, |deadline| due.min(deadline));
         if due > view.now {

@@ -22,7 +22,7 @@ use spec::wire::{AgentInfo, MachineConditions};
 use state::agent_condition::{AgentCondition, AgentConditions, NO_CONDITIONS};
 use state::feasibility::{AgentView, Allocated, Reason, Requirements};
 use state::testing::fixture::*;
-use state::{Agent, Placement, Presence, SecretRecord, State};
+use state::{Agent, Placement, Presence, State};
 
 use super::agent_index::AgentLoad;
 use super::*;
@@ -128,29 +128,6 @@ fn an_agent_with_a_role_takes_only_apps_that_accept_it() {
         let takes = |agent: &&Arc<Agent>| check(&state, &app("/x", changes.clone()), agent, &[]).is_ok();
         let takers: Vec<&str> = state.agents.values().filter(takes).map(|agent| agent.id.as_str()).collect();
         assert_eq!(takers, hosts, "{accepted}");
-    }
-}
-
-#[test]
-fn older_agents_take_no_tasks_with_volumes_or_secrets() {
-    let mut state = cluster(&[("new", "")]);
-    add_agent(&mut state, AgentInfo { version: "0.3.0+protocol.6".to_owned(), ..info("old", "") });
-    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
-    let with_volume = json!({"container": {"type": "MESOS", "volumes": [volume]}});
-    let with_secret = json!({"secrets": {"s": {"source": "key"}}});
-    for (path, fields, has_secrets, hosts) in [
-        ("/volume", with_volume, false, &["new"][..]),
-        ("/before", with_secret.clone(), false, &["new", "old"]),
-        ("/secret", with_secret, true, &["new"]),
-        ("/plain", json!({}), true, &["new", "old"]),
-    ] {
-        if has_secrets {
-            let secret = SecretRecord { sealed: vec![7], changed_at: NOW, ..Default::default() };
-            state.access.secrets.insert("key".into(), Arc::new(secret));
-        }
-        let app = add_app(&mut state, app(path, fields));
-        let plan = plan(&state, &app, 2, 1);
-        assert_eq!(spread(&plan).into_keys().collect::<Vec<_>>(), hosts, "{path}");
     }
 }
 
