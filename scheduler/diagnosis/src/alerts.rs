@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::cold::ColdCollect;
 use base::ids::{GroupId, JobId};
 use base::time::Timestamp;
 use mutants::Mutant;
@@ -49,7 +48,7 @@ impl Findings {
             found.present.extend(members().next().map(|_| key(&one.cause)));
             let worst = members().filter(|member| !is_silenced(member)).map(|member| member.severity).min();
             let Some(worst) = worst.filter(|_| !is_silenced(&one.cause)) else { continue };
-            let mut names: BTreeSet<String> = one.effects.iter().filter(matters).map(subject).cold_collect();
+            let mut names: BTreeSet<String> = one.effects.iter().filter(matters).map(subject).collect();
             // The master on a dead machine has the same name.
             if names.remove(&one.cause.name) && is_absence(&one.cause) {
                 names.insert("its master".to_owned());
@@ -69,7 +68,7 @@ impl Findings {
     /// Returns one alert for each problem that belongs on a timeline.
     pub fn by_path(state: &State, problems: &[Problem]) -> Self {
         let absent: BTreeMap<_, _> =
-            problems.iter().filter(|one| is_absence(one)).map(|one| (&one.agent, &one.name)).cold_collect();
+            problems.iter().filter(|one| is_absence(one)).map(|one| (&one.agent, &one.name)).collect();
         // A group's token sees only the summary.
         let with_machine = |problem: &Problem| {
             let app = state.app_by_path(&problem.name).filter(|_| !absent.is_empty());
@@ -246,7 +245,7 @@ impl AlertTimers {
         now: Duration,
     ) -> AlertChanges {
         let known: BTreeMap<&str, bool> =
-            firing.iter().map(|alert| (&*alert.key, alert.is_critical)).cold_collect();
+            firing.iter().map(|alert| (&*alert.key, alert.is_critical)).collect();
         let is_new = |alert: &&Arc<Alert>| {
             known.get(&*alert.key).is_none_or(|was_critical| alert.is_critical && !was_critical)
         };

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId};
 use spec::app::cluster_network::{SERVICE_DOMAIN, top_level_group};
 use spec::app::{App, HostPort, Protocol};
@@ -75,12 +74,23 @@ pub fn assumed_port(state: &State, app: &App) -> Option<String> {
     })
 }
 
-/// Says how other tasks reach an app, in one or two short sentences for `clusterctl` and the web UI. The arguments are what
+/// Says how other tasks reach an app, in one or two short sentences for `clusterctl` and the web UI. The last arguments are what
 /// [`address_of`] and [`assumed_port`] have returned. Parts between backticks are code or pages of the documentation.
-pub fn address_notes(address: &str, srv_record: Option<&str>, assumed_port: Option<&str>) -> Vec<String> {
+pub fn address_notes(
+    app: &App,
+    address: &str,
+    srv_record: Option<&str>,
+    assumed_port: Option<&str>,
+) -> Vec<String> {
+    let callers = match app.cluster_network() {
+        Some(_) => {
+            format!("Tasks of {}, and of the groups that its policy admits,", top_level_group(&app.id))
+        }
+        None => "Other tasks".to_owned(),
+    };
     let ports = if address.contains(':') { "" } else { ", each task at its own port" };
     let condition = assumed_port.map_or_else(String::new, |port| format!(" if it listens on `{port}`"));
-    let reached = format!("Other tasks reach it at `{address}`{ports}{condition}.");
+    let reached = format!("{callers} reach it at `{address}`{ports}{condition}.");
     let changes = srv_record
         .map(|record| format!("Ports change: see `{record}` (SRV) and `/docs/networking#which-port`."));
     std::iter::once(reached).chain(changes).collect()
@@ -121,7 +131,7 @@ pub fn shared_names(state: &State, apps: &[AppId], token_group: &GroupId, domain
              both{alone}"
         )
     };
-    let warnings: BTreeSet<String> = state.apps_with_one_name(apps).into_iter().map(warning).cold_collect();
+    let warnings: BTreeSet<String> = state.apps_with_one_name(apps).into_iter().map(warning).collect();
     warnings.into_iter().collect()
 }
 
@@ -260,7 +270,12 @@ mod tests {
             ),
             ("web", true, None, "Other tasks reach it at `web`, each task at its own port."),
         ] {
-            let notes = address_notes(address, is_dynamic.then_some(srv_record), port);
+            let notes = address_notes(
+                &state::testing::fixture::app("/web", serde_json::json!({})),
+                address,
+                is_dynamic.then_some(srv_record),
+                port,
+            );
             let expected = if is_dynamic { vec![expected, changes] } else { vec![expected] };
             assert_eq!(notes, expected);
         }

@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::{ColdCollect, ColdSort};
 use base::ids::{AgentId, AppId, GroupId};
 use mutants::Mutant;
 use planner::placement::{AgentIndex, PlanOptions, TaskDemand, place};
@@ -104,7 +103,7 @@ pub fn outlook(state: &State, options: PlanOptions<'_>) -> Outlook {
         return Outlook::new();
     }
     agents.retain(|agent| agent.tasks.len() <= FORECAST_TASKS_MAX);
-    agents.cold_sort_by_key(|agent| Reverse(agent.expected_mib()));
+    agents.sort_by_key(|agent| Reverse(agent.expected_mib()));
     let mut index = AgentIndex::default();
     let watched = agents.into_iter().take(WATCHED_MAX).map(|agent| {
         let mut fates = fates_of_tasks(&mut index, state, agent, options);
@@ -181,7 +180,7 @@ fn fates_of_tasks(index: &mut AgentIndex, state: &State, lost: &Agent, options: 
     let plan = place(index, &after, &demands, options);
     let open =
         after.agents.values().filter(|agent| agent.presence == Presence::NotLost && !agent.is_cordoned());
-    let mut spare = open.map(|agent| (&agent.id, agent.spare_mib())).cold_collect::<BTreeMap<_, _>>();
+    let mut spare = open.map(|agent| (&agent.id, agent.spare_mib())).collect::<BTreeMap<_, _>>();
     let mut placements = plan.placements.iter().peekable();
     for TaskDemand { app, count } in &demands {
         let needed_mib = app.resources().mem_mib + state.unreserved_mib(&app.id, app.resources().mem_mib);
@@ -254,7 +253,7 @@ fn fate_of_volume(after: &mut State, volume: &Volume<'_>, options: PlanOptions<'
     if free_mib >= needed_mib && volume.check_fit(mirror).is_err() {
         return Fate::NoMachine;
     }
-    let tasks = volume.tasks().map(|task| (&task.id, task.app.resources())).cold_collect::<BTreeMap<_, _>>();
+    let tasks = volume.tasks().map(|task| (&task.id, task.app.resources())).collect::<BTreeMap<_, _>>();
     let reserved = tasks.values().fold(mirror.reserved, |sum, resources| sum.plus(resources));
     mirror.unreserved_mib += needed_mib - (reserved.mem_mib - mirror.reserved.mem_mib);
     mirror.reserved = reserved;

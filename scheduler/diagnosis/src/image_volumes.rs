@@ -8,15 +8,14 @@ use std::sync::Arc;
 
 use base::ids::AppId;
 use spec::app::{App, SharedVolume, Volume};
-use spec::wire::VERSION_0_7;
+use spec::wire::VERSION;
 use spec::wire::volume_copies::APP_COPY_DAYS;
-use state::feasibility::speaks;
 use state::{PROJECT_LABEL, State, VolumeClaim};
 
 use crate::measured::volume_copies::SetAsideCopy;
 
 /// Begins the name of a volume that `volumes use` has added to an app. The file from which the app was deployed lacks it.
-pub const ADDED_PREFIX: &str = "kept.";
+pub(crate) const ADDED_PREFIX: &str = "kept.";
 
 /// Says that a change ends tasks of this app which have such a `VOLUME`. `state` is the one after the change.
 pub fn left_behind(state: &State, id: &AppId) -> Option<String> {
@@ -35,7 +34,7 @@ pub fn left_behind(state: &State, id: &AppId) -> Option<String> {
             continue;
         }
         let fate = match state.agents.get(&task.agent) {
-            Some(agent) if !speaks(&agent.info.version, VERSION_0_7 + 1) => {
+            Some(agent) if agent.info.protocol() < VERSION => {
                 format!("is deleted, since the agent on {} is older than 0.8", agent.info.hostname)
             }
             _ => format!("is set aside for up to {APP_COPY_DAYS} days, and `clusterctl volumes` lists it"),

@@ -6,7 +6,6 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use base::cold::ColdSort;
 use base::ids::{JobId, RunId};
 use base::time::Timestamp;
 use state::{EndedRun, JobEntry, RunInfo, RunOutcome, State};
@@ -104,7 +103,7 @@ impl<'s> PipelineWalk<'s> {
         let active = self.state.runs_of(&entry.job.id).map(|run| &run.info);
         let mut runs: Vec<&RunInfo> =
             entry.ended_runs().into_iter().map(|run| &run.info).chain(active).collect();
-        runs.cold_sort_by_key(|run| run.created_at);
+        runs.sort_by_key(|run| run.created_at);
         let is_part = |run: &RunId| {
             self.parts.get(&run.job).is_some_and(|parts| parts.contains(&PipelinePart::Started(run.clone())))
         };

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, GroupId, TaskId};
 use spec::app::{App, DocumentContext};
 use spec::task::template::ContainerRole;
@@ -87,7 +86,7 @@ pub fn apps(state: &State) -> impl Iterator<Item = &Arc<AppEntry>> {
 /// Returns the apps that depend on one of `named`, by its id or that of a group around it. All apps are searched for them.
 pub fn dependents<'s>(state: &'s State, named: &[AppId]) -> impl Iterator<Item = &'s Arc<App>> {
     let named = named.iter().map(AppId::as_str);
-    let named: BTreeSet<&str> = named.flat_map(|id| groups_around(id).chain([id])).cold_collect();
+    let named: BTreeSet<&str> = named.flat_map(|id| groups_around(id).chain([id])).collect();
     let depends = move |app: &&Arc<App>| app.dependencies.iter().any(|path| named.contains(path.as_str()));
     apps(state).map(|entry| &entry.app).filter(depends)
 }

@@ -159,7 +159,7 @@ impl Abandonment<'_> {
     ) -> String {
         let (task, recovery) = (short_task(&claim.task), Recovery::of(state, volume, true));
         let copy = self.copy_of(state, claim).filter(|copy| copy.is_offered || recovery.is_none());
-        let other = state.target_for_claim(claim, |agent| agent.can_back_up()).map(|agent| &agent.id);
+        let other = state.target_for_claim(claim, |agent| agent.can_hold_trees()).map(|agent| &agent.id);
 
         let text = match (copy, recovery, way_back) {
             (Some(copy), ..) if copy.is_offered || way_back == WayBack::SetAside => {

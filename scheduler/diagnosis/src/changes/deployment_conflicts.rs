@@ -17,7 +17,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, DeploymentId};
 use base::time::Timestamp;
 use state::agent_condition::ObservedConditions;
@@ -69,9 +68,9 @@ impl LockedChange<'_> {
     /// Says of each of these deployments whether the change may replace it, and which other apps it changes.
     pub fn mark_replaceable(&self, holders: &mut [LockHolder]) {
         let Deploy { put, remove, restart, .. } = self.deploy;
-        let removed: BTreeSet<&AppId> = remove.iter().cold_collect();
+        let removed: BTreeSet<&AppId> = remove.iter().collect();
         let defined = put.iter().map(|put| &put.app.0.id);
-        let named: BTreeSet<&AppId> = defined.chain(remove).chain(restart).cold_collect();
+        let named: BTreeSet<&AppId> = defined.chain(remove).chain(restart).collect();
         for holder in holders {
             let Some(deployment) = self.state.deployments.get(&holder.id) else {
                 // It has ended since the refusal.
@@ -81,7 +80,7 @@ impl LockedChange<'_> {
             // The tasks of apps that it has removed end in any case.
             let is_left = |app: &&AppId| named.contains(app) || self.state.app(app).is_some();
             let affected: BTreeSet<&AppId> =
-                deployment.actions().map(|action| &action.app).filter(is_left).cold_collect();
+                deployment.actions().map(|action| &action.app).filter(is_left).collect();
             holder.other_apps = affected.difference(&named).copied().cloned().collect();
             let waits = deployment_waits(self.state, deployment, self.reports, self.now).into_iter();
             let waits: Vec<Wait> =

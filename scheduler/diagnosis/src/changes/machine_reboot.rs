@@ -287,8 +287,7 @@ fn check_whole(state: &State, machine: RebootedMachine<'_>) -> Result<(), String
         }
 
         let is_own = machine.agent.is_some_and(|own| own.id == agent.id)
-            && (matches!(state.unfinished_work(agent), Some(MachineWork::Reboot { .. }))
-                || !state.feature_level().since_0_6());
+            && matches!(state.unfinished_work(agent), Some(MachineWork::Reboot { .. }));
         if agent.is_draining() && !is_own {
             return Err(format!(
                 "{host} is drained, perhaps by another reboot; if none runs, `clusterctl status` shows how to go on"

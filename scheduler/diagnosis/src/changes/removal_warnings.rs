@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, GroupId, JobId};
 use spec::Violation;
 use spec::app::{App, EnvValue, message_without_values};
@@ -179,7 +178,7 @@ pub fn of_agent(state: &State, id: &AgentId, withdrawal: AgentWithdrawal) -> Vec
     let data =
         listed(&owners).map(|users| format!("agent {host} holds persistent volumes of {users}: {effect}"));
     // An app that fits only here has its tasks here.
-    let apps: BTreeSet<&AppId> = agent.tasks.iter().filter_map(|task| task.app()).cold_collect();
+    let apps: BTreeSet<&AppId> = agent.tasks.iter().filter_map(|task| task.app()).collect();
     let apps =
         apps.into_iter().filter_map(|app| state.app(app)).flat_map(|entry| workloads_of_app(state, entry));
     let stranded =
@@ -219,7 +218,7 @@ pub fn of_stopped_apps(state: &State, stopped: &[AppId], group: &GroupId, domain
         by_name.extend(names.map(|name| (name, app)));
     }
     let suspended = stopped.iter().filter(|app| state.app(app).is_some());
-    let suspended: BTreeMap<&str, &AppId> = suspended.map(|app| (app.as_str(), app)).cold_collect();
+    let suspended: BTreeMap<&str, &AppId> = suspended.map(|app| (app.as_str(), app)).collect();
     let (suffix, mut users) = (format!(".{domain}"), BTreeMap::<&AppId, BTreeSet<String>>::new());
     for user in workloads(state).filter(|user| user.definition.instances > 0) {
         let named = cluster_names(&user.definition, &suffix).filter_map(|name| by_name.get(&name));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base::ids::{AgentId, AppId, TaskId};
 use base::time::Timestamp;
 use planner::autoscaling::LoadReading;
-use routes::{AppTraffic, IngressReport, LATENCY_BOUNDS_MICROS};
+use routes::{AppTraffic, LATENCY_BOUNDS_MICROS};
 use spec::wire::ResourceUsage;
 use state::agent_condition::ObservedConditions;
 use state::{Condition, Goal, RoutingScope, State, Task};
@@ -19,7 +19,7 @@ const WARM_UP_MILLIS: u64 = 10_000;
 const FAILING_WARM_UP_MILLIS: u64 = 60_000;
 
 /// The last report of each ingress at one moment.
-pub type IngressReports = BTreeMap<AgentId, Arc<IngressReport>>;
+pub use planner::bad_releases::IngressReports;
 
 /// The traffic of an app between two moments, through all ingresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -64,7 +64,7 @@ impl TrafficRates {
 
     /// Returns the time in milliseconds within which `share` of the requests were answered, interpolated within its bucket; `None`
     /// without requests.
-    pub fn latency_millis(&self, share: f64) -> Option<f64> {
+    pub(crate) fn latency_millis(&self, share: f64) -> Option<f64> {
         let mut rank = share * self.latencies.iter().map(|count| *count as f64).sum::<f64>();
         let mut lower = 0.0;
         for (at, count) in self.latencies.iter().map(|count| *count as f64).enumerate() {
@@ -174,6 +174,7 @@ fn is_struggling(task: &Task, now: Timestamp) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use routes::IngressReport;
     use serde_json::json;
     use spec::wire::HealthReport;
     use state::testing::fixture;

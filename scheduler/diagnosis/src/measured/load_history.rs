@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use base::ids::AppId;
 use base::time::Timestamp;
+use planner::bad_releases::suspect_change;
+use routes::Answers;
 use serde::{Deserialize, Serialize};
 use spec::streams::usage_history::HISTORY_MILLIS;
 use state::State;
@@ -23,6 +25,8 @@ const PERIOD_MILLIS: u64 = 6 * 60 * 60 * 1000;
 const PERIODS_KEPT: usize = 5;
 /// Time that a task has to run before its CPU counts for the peaks. Programs may use much more while they start.
 const START_MILLIS: u64 = 60_000;
+/// So many points say what was usual for an app.
+const USUAL_POINTS: usize = 8;
 const MEBIBYTE: f32 = 1024.0 * 1024.0;
 
 /// What single tasks of one configuration have used over some time.
@@ -193,6 +197,23 @@ impl LoadHistory {
         let step = Self::step_millis(state);
         let of = |history: &AppHistory| visitor_errors::find(history.series.latest_points(), step, now);
         self.0.iter().filter_map(|(app, history)| of(history).map(|errors| (app.clone(), errors))).collect()
+    }
+
+    /// Returns what each app had answered in the minutes before the change that its visitors now put to the test.
+    pub fn answers_before_changes(&self, state: &State) -> Vec<(AppId, Answers)> {
+        let seconds = Self::step_millis(state) as f32 / 1000.0;
+        let of = |(app, history): (&AppId, &AppHistory)| {
+            let change = suspect_change(state, state.app(app)?);
+            let visited =
+                history.series.latest_points().filter(|point| point.at < change && point.requests > 0.0);
+            let mut answers = Answers::default();
+            for point in visited.take(USUAL_POINTS) {
+                let count = |rate: f32| (rate * seconds).round() as u64;
+                answers += Answers { requests: count(point.requests), errors: count(point.errors) };
+            }
+            (answers.requests > 0).then(|| (app.clone(), answers))
+        };
+        self.0.iter().filter_map(of).collect()
     }
 
     /// Returns the peaks of each app, since its configuration changed and for a little more than a day.

@@ -5,7 +5,6 @@
 #[cfg(test)]
 mod tests;
 
-use base::cold::ColdSort;
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::streams::usage_history::HISTORY_MILLIS;
@@ -120,9 +119,8 @@ impl LoadSeries {
             buckets.extend(added);
             // The clock of a follower may be behind that of the leader.
             buckets.retain(|bucket| bucket.point.at.millis().abs_diff(now.millis()) < range.millis());
-            buckets.cold_sort_by_key(|bucket| {
-                (number(bucket), std::cmp::Reverse((bucket.samples, bucket.point.at)))
-            });
+            buckets
+                .sort_by_key(|bucket| (number(bucket), std::cmp::Reverse((bucket.samples, bucket.point.at))));
             buckets.dedup_by_key(|bucket| number(bucket));
             buckets.shrink_to(buckets.len() + 1);
         }

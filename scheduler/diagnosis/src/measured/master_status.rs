@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use base::cold::ColdSort;
 use base::ids::MasterId;
 use base::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
 use disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
@@ -77,7 +76,8 @@ impl MasterStatus {
 }
 
 /// The role of a master in the replicated group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum MasterRole {
     /// The master votes.
     Voter,
@@ -87,10 +87,17 @@ pub enum MasterRole {
     Outside,
 }
 
+impl MasterRole {
+    /// Returns the word that the API, the pages and the metrics show.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+}
+
 /// Returns by how many milliseconds the cluster's time is ahead of most of the masters' clocks, if that is more than is tolerated.
 pub fn time_ahead_millis(masters: &[MasterStatus]) -> Option<u64> {
     let mut offsets: Vec<i64> = masters.iter().filter_map(|master| master.clock_offset_millis).collect();
-    offsets.cold_sort();
+    offsets.sort();
     let ahead = u64::try_from(offsets.get(offsets.len() / 2)?.saturating_neg()).ok()?;
     (ahead > CLOCK_DIFFERENCE_SECONDS_MAX * 1000).then_some(ahead)
 }
@@ -125,13 +132,4 @@ pub fn slowness(commit_time: Duration) -> Option<String> {
         return Some(format!("its disk hangs: {} s or more for a commit", commit_time.as_secs()));
     }
     is_slow(commit_time).then(|| format!("its disk is slow: {} ms for a commit", commit_time.as_millis()))
-}
-
-/// Returns the name of a role in the API and in the metrics.
-pub fn role_name(role: MasterRole) -> &'static str {
-    match role {
-        MasterRole::Voter => "voter",
-        MasterRole::Learner => "learner",
-        MasterRole::Outside => "outside",
-    }
 }

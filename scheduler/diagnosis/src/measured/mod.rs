@@ -7,6 +7,7 @@ pub mod load;
 pub mod load_history;
 pub mod load_series;
 pub mod master_status;
+pub mod rejected_logins;
 pub mod usage;
 pub mod visitor_errors;
 pub mod volume_copies;

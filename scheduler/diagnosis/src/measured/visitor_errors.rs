@@ -1,18 +1,17 @@
-//! Judges a route by the answers that its visitors get, whatever the health checks of its tasks say. Pure.
+//! Judges a route by the answers that its visitors get, whatever the health checks of its tasks say. Whether a release is
+//! to blame is another question, which `planner::bad_releases` answers. Pure.
 
 use std::collections::BTreeMap;
 
 use base::ids::AppId;
 use base::time::Timestamp;
+use planner::bad_releases::{ERRORS_MIN, MARGIN};
 use serde::{Deserialize, Serialize};
 
 use super::load_series::LoadPoint;
 
-/// A point is bad if at least this share of its requests has failed.
-const BAD_SHARE: f32 = 0.1;
-/// It takes so many bad points in a row, with so many errors. So neither a restart nor one unlucky visitor is a problem.
+/// It takes so many bad points in a row, so that a restart is no problem.
 const POINTS_MIN: usize = 2;
-const ERRORS_MIN: f32 = 5.0;
 /// After this time without a visitor, the errors before it say nothing of now.
 const IDLE_MILLIS_MAX: u64 = 600_000;
 
@@ -24,8 +23,6 @@ pub type FailingRoutes = BTreeMap<AppId, VisitorErrors>;
 pub struct VisitorErrors {
     /// When they were first measured.
     pub since: Timestamp,
-    /// When they were last measured.
-    pub(crate) until: Timestamp,
     /// Their share of the requests since then.
     pub percent: u8,
 }
@@ -37,21 +34,21 @@ pub(super) fn find<'a>(
     now: Timestamp,
 ) -> Option<VisitorErrors> {
     let (mut since, mut count, mut requests, mut errors) = (now, 0, 0.0, 0.0);
-    let mut until = None;
     // The errors have begun in the course of the earliest point, which would make their share too low.
     let mut share = 0.0;
     for point in points {
-        if since.millis_since(point.at) > IDLE_MILLIS_MAX || point.errors < BAD_SHARE * point.requests {
+        if since.millis_since(point.at) > IDLE_MILLIS_MAX || point.errors < MARGIN as f32 * point.requests {
             break;
         }
         if point.requests > 0.0 {
             share = errors / f32::max(requests, f32::MIN_POSITIVE);
-            (since, until, count) = (point.at, until.or(Some(point.at)), count + 1);
+            (since, count) = (point.at, count + 1);
             (requests, errors) = (requests + point.requests, errors + point.errors.min(point.requests));
         }
     }
-    let is_lasting = count >= POINTS_MIN && (errors * step_millis as f32 / 1000.0).round() >= ERRORS_MIN;
-    is_lasting.then_some(VisitorErrors { since, until: until?, percent: (100.0 * share).round() as u8 })
+    let is_lasting =
+        count >= POINTS_MIN && (errors * step_millis as f32 / 1000.0).round() >= ERRORS_MIN as f32;
+    is_lasting.then_some(VisitorErrors { since, percent: (100.0 * share).round() as u8 })
 }
 
 #[cfg(test)]

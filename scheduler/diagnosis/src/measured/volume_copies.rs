@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdSort;
 use base::ids::{AgentId, GroupId};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -172,9 +171,8 @@ pub fn set_aside_copies(state: &State, inventories: &Inventories) -> Vec<SetAsid
             }
         }
     }
-    copies.cold_sort_by(|one, other| {
-        (one.owner_name(), other.recency()).cmp(&(other.owner_name(), one.recency()))
-    });
+    copies
+        .sort_by(|one, other| (one.owner_name(), other.recency()).cmp(&(other.owner_name(), one.recency())));
     let mut offered = BTreeSet::new();
     for copy in copies.iter_mut().filter(|copy| copy.is_offered) {
         copy.is_offered = offered.insert(copy.volume.clone());

@@ -15,6 +15,10 @@ pub(super) fn verdict(
     if let Some(verdict) = needed_decision(case, deployment, waits) {
         return verdict;
     }
+    // The leader is about to revert it.
+    if let Some(app) = deployment.failure.as_ref().and_then(|failure| failure.task.app()) {
+        return Verdict::Concluding(app.clone());
+    }
 
     for entry in
         case.current_apps().filter(|entry| !case.state.is_proven(entry, case.now) || !case.is_project())

@@ -7,14 +7,10 @@ use std::sync::Arc;
 
 use base::ids::AppId;
 use base::time::Timestamp;
+use planner::bad_releases::STARTING_MILLIS;
 use state::{AppEntry, TaskFailure};
 
 use super::{AppStage, Case, FailureKind, Verdict, failed_by};
-
-/// Tasks that fail within this time of each other have failed together, and count once.
-const TOGETHER_MILLIS: u64 = 200;
-/// Time for which a service may crash after the others have started.
-const CRASHING_MILLIS: u64 = 60_000;
 
 /// Returns the failures of an app's current configuration from a time on, the newest first.
 pub(super) fn since(entry: &AppEntry, time: Timestamp) -> impl Iterator<Item = &Arc<TaskFailure>> {
@@ -37,8 +33,7 @@ pub(super) fn at_limit<'s>(case: &Case<'_>, entry: &'s AppEntry) -> Option<(&'s 
 
     let failures = Vec::from_iter(since(entry, case.change.version));
     let last = failures.first()?;
-    let gaps = failures.windows(2).filter(|pair| pair[0].at.millis_since(pair[1].at) >= TOGETHER_MILLIS);
-    let mut count = 1 + gaps.count() as u32;
+    let mut count = AppEntry::failure_rounds(&failures);
 
     // An app keeps only its last failures, but counts all of its configuration.
     let has_lost_some = failures.len() == entry.failures.len();
@@ -66,11 +61,18 @@ pub(super) fn crashing_service(case: &Case<'_>, apps: &[(AppId, AppStage)]) -> O
         let first_placed = case.state.tasks_of(&entry.app.id).filter(|task| !task.is_outdated(&entry.app));
         let first_start =
             first_placed.filter(|task| task.id.incarnation == 1).map(|task| task.staged_at).min();
-        let deadline = began.max(first_start.unwrap_or_default()).plus_millis(CRASHING_MILLIS);
+        let deadline = began.max(first_start.unwrap_or_default()).plus_millis(STARTING_MILLIS);
 
         let crash = last_crash(case, entry)?;
         let is_down = super::watching::missing_tasks(case, entry) > 0;
         let is_over = crash.at >= deadline || is_down && case.now >= deadline;
         is_over.then(|| failed_by(FailureKind::Unstable, &entry.app.id, crash))
     })
+}
+
+/// Whether a cause says that a project's service has exited with 0, as one does that only sets something up.
+pub(super) fn is_exit_of_service(entry: &AppEntry, cause: &str) -> bool {
+    let mut exits =
+        entry.failures_of_tasks().filter(|failure| failure.state == spec::wire::TaskState::Finished);
+    entry.project_name().is_some() && exits.any(|failure| cause.ends_with(failure.reason()))
 }

@@ -9,6 +9,7 @@
 //! | A later change has an app | `superseded` | What had become of that app until then, or its rollback |
 //! | Its deployment is over | `watching` | It has succeeded once every app is proven, and failed if one doesn't get there |
 //! | Every app is proven | `reachable` | It has succeeded, unless visitors can't get at it |
+//! | In each of these | `bad_release` | It has failed if its visitors get errors or its tasks crash later, and goes on while that is in doubt |
 //!
 //! The end of a deployment proves little: with nothing to replace, it ends as soon as the new tasks run, and they may crash a moment
 //! later. Hence the third row.
@@ -16,7 +17,12 @@
 //! A change may name apps that it leaves as they are. These have to run well too, and an earlier deployment that still changes them
 //! stands in for the change's own. The services of a Compose project get more patience than other apps, because they often crash
 //! until another one is up (`failures`).
+//!
+//! REST derives the verdict again after each log entry and streams its changes (`handlers/outcomes.rs`), as it does for a run, so
+//! no client polls. Alerts come from the problems, which have the same causes. Every rollback is a release of its group, so the
+//! list of releases, `status` and the alerts know of it from one record.
 
+mod bad_release;
 mod deploying;
 mod ending;
 mod failures;
@@ -31,11 +37,13 @@ use std::sync::Arc;
 
 use base::ids::{AppId, DeploymentId, GroupId};
 use base::time::Timestamp;
+use planner::bad_releases::TrialReports;
 use state::agent_condition::ObservedConditions;
 use state::{AppEntry, Deployment, GroupRelease, State, TaskFailure};
 
 use crate::measured::visitor_errors::FailingRoutes;
 use crate::waits::{QueueReports, Wait, deployment_waits};
+pub use bad_release::steps_for_bad_releases;
 pub use ending::Ending;
 pub use stages::AppStage;
 pub use words::Words;
@@ -51,6 +59,8 @@ pub struct Change {
     pub removed: Vec<AppId>,
     /// The Compose project that it is a release of.
     pub project: Option<GroupId>,
+    /// Whether the masters have no record of the version, as when a recovery has lost the change.
+    pub is_unknown: bool,
 }
 
 /// How long somebody is willing to wait.
@@ -77,6 +87,8 @@ pub struct Observed<'a> {
     pub agents: &'a ObservedConditions,
     /// The apps whose visitors get errors.
     pub failing_routes: &'a FailingRoutes,
+    /// How recent changes fare with visitors.
+    pub trials: &'a TrialReports,
     /// How the deployment has ended, if the master still has its last event.
     pub ending: Option<&'a Ending>,
     /// The apps with stopped containers that the release is about to start.
@@ -94,6 +106,8 @@ pub enum Verdict {
     Watching,
     /// Its tasks serve, and visitors have not used them for long enough yet.
     WatchingVisitors,
+    /// This app has made it fail, and the leader is about to record that or to roll it back.
+    Concluding(AppId),
     /// The canaries of this app wait for a person.
     Canaries(AppId),
     /// Every app serves by its new definition.
@@ -106,7 +120,7 @@ pub enum Verdict {
     Cancelled,
     /// Another change has taken the place of its deployment.
     Replaced,
-    /// Its apps were removed, and this master doesn't know what had become of them.
+    /// This master doesn't know the change, or what had become of its apps before they were removed.
     Unknown,
     /// An app is to blame.
     Failed(Failure),
@@ -168,7 +182,7 @@ pub struct Outcome {
 impl Verdict {
     /// Whether it may still change without anybody doing anything.
     pub fn is_open(&self) -> bool {
-        matches!(self, Self::Deploying | Self::Watching | Self::WatchingVisitors)
+        matches!(self, Self::Deploying | Self::Watching | Self::WatchingVisitors | Self::Concluding(_))
     }
 
     /// Whether the change has done all that it was asked to.
@@ -221,6 +235,7 @@ impl Change {
                 .collect(),
             removed: removed.cloned().collect(),
             project: state.project_name(group.as_str()).map(|_| group.clone()),
+            is_unknown: false,
         })
     }
 
@@ -267,16 +282,9 @@ pub fn outcome(
     observed: Observed<'_>,
     now: Timestamp,
 ) -> Outcome {
-    let case = Case { state, change, patience, observed, now, deployment: running_deployment(state, change) };
-    let waits = case.deployment.map(|deployment| deployment_waits(state, deployment, observed.reports, now));
-    let waits =
-        Vec::from_iter(waits.into_iter().flatten().map(|wait| wait.with_agent(state, observed.agents, now)));
-    let mut apps = stages::of_all(&case);
-
-    let mut verdict = match case.deployment {
-        Some(deployment) => deploying::verdict(&case, deployment, &waits, &apps),
-        None => after_deployment(&case, &apps),
-    };
+    let case = Case::new(state, change, patience, observed, now);
+    let (verdict, waits, mut apps) = case.judge();
+    let mut verdict = bad_release::review(&case, verdict);
     if let Verdict::Failed(failure) = &mut verdict {
         if mutants::is_enabled(mutants::Mutant::BlameFirstApp) {
             failure.app = change.all_apps().next().unwrap_or(&failure.app).clone();
@@ -301,6 +309,29 @@ struct Case<'a> {
 }
 
 impl<'a> Case<'a> {
+    fn new(
+        state: &'a State,
+        change: &'a Change,
+        patience: Patience,
+        observed: Observed<'a>,
+        now: Timestamp,
+    ) -> Self {
+        Self { state, change, patience, observed, now, deployment: running_deployment(state, change) }
+    }
+
+    /// Returns the verdict by the deployment and the tasks, what the deployment waits for, and how far each app is.
+    fn judge(&self) -> (Verdict, Vec<Wait>, Vec<(AppId, AppStage)>) {
+        let Self { state, observed, now, .. } = *self;
+        let apps = stages::of_all(self);
+        let Some(deployment) = self.deployment else {
+            return (after_deployment(self, &apps), Vec::new(), apps);
+        };
+
+        let waits = deployment_waits(state, deployment, observed.reports, now).into_iter();
+        let waits = Vec::from_iter(waits.map(|wait| wait.with_agent(state, observed.agents, now)));
+        (deploying::verdict(self, deployment, &waits, &apps), waits, apps)
+    }
+
     /// Returns the apps that still have the definition which the change gave or left them.
     fn current_apps(&self) -> impl Iterator<Item = &'a Arc<AppEntry>> + use<'a> {
         let (state, version) = (self.state, self.change.version);
@@ -333,6 +364,9 @@ fn running_deployment<'s>(state: &'s State, change: &Change) -> Option<&'s Arc<D
 }
 
 fn after_deployment(case: &Case<'_>, apps: &[(AppId, AppStage)]) -> Verdict {
+    if case.change.is_unknown && case.observed.ending.is_none_or(|it| it.version != case.change.version) {
+        return Verdict::Unknown;
+    }
     let earlier = superseded::verdict(case);
     if let Some(verdict) = earlier.clone().filter(|verdict| !verdict.is_success()) {
         return verdict;

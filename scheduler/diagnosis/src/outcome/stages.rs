@@ -6,7 +6,8 @@ use state::{AppEntry, Condition};
 use super::{Case, failures};
 
 /// How far an app is. The first five are those of an app that is proven.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum AppStage {
     /// Its new tasks pass their health checks.
     Healthy,
@@ -39,6 +40,11 @@ pub enum AppStage {
 }
 
 impl AppStage {
+    /// Returns the word that the API, the pages and the metrics show.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+
     /// Whether the change needs nothing more of the app.
     pub fn is_done(self) -> bool {
         !matches!(

@@ -1,6 +1,7 @@
 //! Puts a verdict into words. A project's are those of Compose: service, container and release.
 
 use base::ids::{AppId, DeploymentId, GroupId};
+use routes::Answers;
 
 use super::{Case, Failure, FailureKind, Verdict};
 use crate::reasons::with_override;
@@ -19,7 +20,7 @@ pub struct Words {
 pub(super) fn of(case: &Case<'_>, verdict: &Verdict, deployment: Option<DeploymentId>) -> Words {
     let app = match verdict {
         Verdict::Failed(failure) => Some(&failure.app),
-        Verdict::Canaries(app) => Some(app),
+        Verdict::Canaries(app) | Verdict::Concluding(app) => Some(app),
         _ => case.change.all_apps().next(),
     };
     let app = app.map(ToString::to_string).unwrap_or_default();
@@ -30,6 +31,15 @@ pub(super) fn of(case: &Case<'_>, verdict: &Verdict, deployment: Option<Deployme
         (Verdict::Failed(failure), None) => speaker.of_app(failure),
         _ => speaker.without_failure(verdict),
     };
+
+    if verdict.is_success() && case.patience.visitors_millis > 0 {
+        words.notes.push(match super::bad_release::answers(case) {
+            Answers { requests: 0, .. } => "no visitor has sent a request during the watch".to_owned(),
+            Answers { requests, errors } => {
+                format!("requests during the watch: {requests}, with an error: {errors}")
+            }
+        });
+    }
 
     let protected = |text: String| with_override(case.state, &app, text);
     words.notes = words.notes.into_iter().map(protected).collect();
@@ -76,6 +86,11 @@ impl Speaker<'_> {
         })
     }
 
+    fn has_worked_before(&self, app: &AppId) -> bool {
+        let Case { state, now, .. } = *self.case;
+        state.app(app).is_some_and(|entry| state.rollback_target(entry, now).is_some())
+    }
+
     fn created_apps(&self) -> Vec<&AppId> {
         self.case.deployment.iter().flat_map(|deployment| deployment.created_apps()).collect()
     }
@@ -114,6 +129,10 @@ impl Speaker<'_> {
                 "The new tasks serve, and their visitors' requests are still watched. To see these",
                 self.status(),
             ),
+            Verdict::Concluding(app) => ending_with(
+                format!("{app} has failed, and the masters are dealing with that. To see why"),
+                self.status(),
+            ),
             Verdict::Canaries(app) => Words {
                 next: Some(format!("clusterctl promote {app}")),
                 ..plain(format!(
@@ -133,6 +152,13 @@ impl Speaker<'_> {
             }
             Verdict::Replaced => ending_with(
                 format!("a newer change has replaced {deployment}. To see the current state"),
+                self.releases(),
+            ),
+            Verdict::Unknown if self.case.change.is_unknown => ending_with(
+                format!(
+                    "the masters know no change with the version {}. To see the current state",
+                    self.case.change.version
+                ),
                 self.releases(),
             ),
             Verdict::Unknown => ending_with(
@@ -200,6 +226,10 @@ impl Speaker<'_> {
                 notes: Vec::new(),
                 next: Some(format!("clusterctl logs {app}")),
             },
+            FailureKind::Unstable if self.has_worked_before(app) => ending_with(
+                format!("tasks of {app} keep failing: {cause}. To roll back"),
+                format!("clusterctl rollback {app}"),
+            ),
             FailureKind::Unstable => ending_with(
                 format!(
                     "tasks of {app} exit soon after starting. They keep restarting {keeps_restarting}; to see the failures"
@@ -213,6 +243,9 @@ impl Speaker<'_> {
                 ),
                 self.status(),
             ),
+            FailureKind::Errors if !self.has_worked_before(app) => {
+                ending_with(format!("{app} runs, but {cause}. To see why"), format!("clusterctl logs {app}"))
+            }
             FailureKind::Unserved | FailureKind::Errors => ending_with(
                 format!("{app} runs, but {cause}. To roll back"),
                 format!("clusterctl rollback {app}"),
@@ -224,7 +257,12 @@ impl Speaker<'_> {
         let Case { state, .. } = self.case;
         let name = state.app(&failure.app).map_or(self.app, |entry| entry.service_name());
         let cause = &failure.cause;
+        let has_exited =
+            state.app(&failure.app).is_some_and(|entry| super::failures::is_exit_of_service(entry, cause));
         let message = match failure.kind {
+            FailureKind::Stopped | FailureKind::Failing(_) | FailureKind::Unstable if has_exited => {
+                format!("service {name} exits with 0; {}", crate::reasons::Advice::LetServiceExit)
+            }
             FailureKind::Stopped | FailureKind::Exited => {
                 format!("service {name} has failed; the next `up` tries again")
             }

@@ -122,7 +122,9 @@ fn agent_problems(
         false => (Severity::Warning, ProblemCause::Disk),
     };
     let conditions = machine.into_iter().flat_map(
-        |MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, .. }| {
+        |MachineConditions {
+             docker, disk, memory, dns, limits, processes, network, logs, firewall, ..
+         }| {
             [
                 (Severity::Warning, ProblemCause::Docker, docker),
                 (disk_severity, disk_cause, disk),
@@ -131,6 +133,7 @@ fn agent_problems(
                 (Severity::Warning, ProblemCause::Dns, dns),
                 (Severity::Warning, ProblemCause::Logs, logs),
                 (Severity::Warning, ProblemCause::Network, network),
+                (Severity::Warning, ProblemCause::Firewall, firewall),
                 (Severity::Notice, ProblemCause::Limits, limits),
             ]
         },

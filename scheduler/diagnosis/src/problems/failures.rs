@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::time::Timestamp;
 use state::{AppEntry, REPEATED_FAILURES_MIN, TaskFailure};
 
@@ -41,7 +40,7 @@ fn have_stopped(failures: &[&Arc<TaskFailure>], now: Timestamp) -> bool {
 /// kept, so instances that were started often before count as failing again.
 fn have_failed_once(failures: &[&Arc<TaskFailure>]) -> bool {
     let (Some(first), Some(last)) = (failures.first(), failures.last()) else { return true };
-    let instances: BTreeSet<_> = failures.iter().map(|failure| &failure.task.instance).cold_collect();
+    let instances: BTreeSet<_> = failures.iter().map(|failure| &failure.task.instance).collect();
     last.at.millis_since(first.at) < TOGETHER_MILLIS
         && instances.len() == failures.len()
         && failures.iter().all(|failure| (failure.task.incarnation as usize) < REPEATED_FAILURES_MIN)

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, JobId};
 use state::{CertificateWarning, State};
 
@@ -237,8 +236,7 @@ impl<'a> KnownCauses<'a> {
         if self.absent.is_empty() {
             return Vec::new();
         }
-        let found: BTreeSet<usize> =
-            agents.filter_map(|agent| self.absent.get(agent).copied()).cold_collect();
+        let found: BTreeSet<usize> = agents.filter_map(|agent| self.absent.get(agent).copied()).collect();
         found.into_iter().collect()
     }
 }

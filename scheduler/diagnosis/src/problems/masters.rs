@@ -118,7 +118,7 @@ fn older_masters(state: &State) -> impl Iterator<Item = Problem> {
 /// the newest level, the upgrade is being finished, and [`older_masters`] lists the others.
 fn held_upgrade(state: &State) -> Option<Problem> {
     let infos = || state.masters.values().map(|master| &master.info);
-    let level = infos().map(MasterInfo::feature_level).max().filter(|level| !level.since_0_5())?;
+    let level = infos().map(MasterInfo::feature_level).max().filter(|level| !level.reads_newest())?;
     let own = MasterInfo::own_version();
     let held = infos().find(|info| info.version.split('+').next() == own.split('+').next())?;
     Some(problem(
@@ -148,8 +148,8 @@ mod tests {
                 .filter(|found| matches!(found.reason, ProblemReason::UpgradeHeld(_)))
                 .count()
         };
-        let old = "0.4.0+level.16";
-        let held = &*MasterInfo::held_version(16);
+        let old = "0.7.0+level.19";
+        let held = &*MasterInfo::held_version(19);
         let new = &*MasterInfo::own_version();
         assert_eq!(
             [[old, old], [old, held], [held, held], [held, new], [new, new]].map(count),

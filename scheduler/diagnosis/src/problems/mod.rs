@@ -27,7 +27,6 @@ mod stranded_volumes;
 mod visitors;
 mod volumes;
 
-use base::cold::ColdSort;
 use base::time::Timestamp;
 use planner::placement::RunReasons;
 use state::State;
@@ -52,8 +51,6 @@ pub use problem_times::ProblemTimes;
 pub(crate) use rollbacks::overtaken_rollbacks;
 pub use rollbacks::standing_rollbacks;
 pub use silent_tasks::{SilentCounts, SilentTasks};
-pub use visitors::rollbacks_for_visitors;
-pub(crate) use visitors::{SUSPECT_MILLIS, WORSE_PERCENT};
 pub use volumes::changed_files;
 
 /// Time that tasks may take to start, to become healthy or to end before it counts as a problem.
@@ -76,6 +73,8 @@ pub struct ClusterView<'a> {
     pub failing_routes: &'a crate::measured::visitor_errors::FailingRoutes,
     /// What the loss of a machine would do.
     pub outlook: &'a crate::forecast::Outlook,
+    /// The registry logins that no longer work.
+    pub rejected_logins: &'a crate::measured::rejected_logins::RejectedLogins,
     /// What the hosts of routes resolve to.
     pub host_addresses: &'a crate::measured::host_addresses::HostAddresses,
     /// The copies of volumes that are set aside, in the order of their owners.
@@ -127,8 +126,9 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(mirrors::problems(view))
         .chain(stranded_volumes::problems(view))
         .chain(access::problems(view))
+        .chain(access::rejected_logins(view.rejected_logins, state))
         .chain(channels::problems(view))
         .collect();
-    problems.cold_sort_by_key(|problem| (problem.severity, problem.kind));
+    problems.sort_by_key(|problem| (problem.severity, problem.kind));
     problems
 }

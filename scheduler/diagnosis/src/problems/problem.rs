@@ -8,7 +8,8 @@ use state::State;
 use crate::reasons::{ProblemReason, with_override};
 
 /// How bad a problem is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Severity {
     /// An app does not serve at all, or a machine is lost or can neither start nor end tasks.
     Critical,
@@ -18,8 +19,16 @@ pub enum Severity {
     Notice,
 }
 
+impl Severity {
+    /// Returns the word that the API, the pages and the metrics show.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+}
+
 /// What a problem is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum ProblemKind {
     /// A master.
     Master,
@@ -43,6 +52,13 @@ pub enum ProblemKind {
     Backup,
     /// A notification channel.
     Channel,
+}
+
+impl ProblemKind {
+    /// Returns the word that the API, the pages and the metrics show.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
 }
 
 /// What is wrong.
@@ -92,6 +108,8 @@ pub enum ProblemCause {
     Logs,
     /// The cluster network does not work on a machine.
     Network,
+    /// A machine can't keep outsiders or other groups from its tasks.
+    Firewall,
     /// Tasks on a machine run without CPU and memory limits.
     Limits,
     /// An agent is cordoned or drained.
@@ -110,6 +128,8 @@ pub enum ProblemCause {
     OptionalTls,
     /// Apps may do everything on the machines.
     NoPolicy,
+    /// A registry rejects a login of the cluster.
+    RejectedLogin,
     /// Apps have routes, and no connected agent runs an ingress.
     NoIngress,
     /// An ingress cannot do a part of its work.
@@ -191,6 +211,7 @@ impl ProblemCause {
             Self::Logs => "archiving or shipping of logs fails",
             Self::Dns => "tasks do not see names of the cluster",
             Self::Network => "the cluster network does not work",
+            Self::Firewall => "the firewall does not work",
             Self::Limits => "tasks run without CPU and memory limits",
             Self::Scheduling => "agent gets no new tasks",
             Self::Decision => "release is stopped",
@@ -199,6 +220,7 @@ impl ProblemCause {
             Self::SkippedStarts => "job has skipped scheduled starts",
             Self::NoTokens => "clients need no access token",
             Self::OptionalTls => "connections without TLS are accepted",
+            Self::RejectedLogin => "a registry rejects a login",
             Self::NoPolicy => "apps may do everything on the machines",
             Self::Channel => "notifications are not delivered",
             Self::NoIngress => "no agent serves routes",
@@ -283,6 +305,7 @@ impl Problem {
             (_, ProblemKind::Channel) => "clusterctl alerts list".to_owned(),
             (_, ProblemKind::Backup) => "clusterctl backups".to_owned(),
             (_, ProblemKind::Job) => format!("clusterctl runs {name}"),
+            (ProblemCause::RejectedLogin, _) => "clusterctl images logins".to_owned(),
             (ProblemCause::NoTokens, _) => "clusterctl tokens list".to_owned(),
             (_, ProblemKind::Access) => "clusterctl policies show /".to_owned(),
         };

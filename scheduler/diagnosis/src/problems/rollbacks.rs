@@ -44,16 +44,10 @@ fn problem(state: &State, group: &GroupId, rollback: &GroupRelease) -> Problem {
 
 fn what_was_rolled_back(state: &State, group: &GroupId, rollback: &GroupRelease) -> String {
     let releases = state.releases_of_group(group);
-    let bad = releases.iter().rfind(|release| release.number < rollback.number);
-    let (Some(bad), Some(_)) = (bad, rollback.returns_to) else { return "its last change".to_owned() };
-
-    let mut text = format!("release {}", bad.number);
-    let author = if bad.note.user.is_empty() { &*bad.by } else { &bad.note.user };
-    if !["", "no token"].contains(&author) {
-        text += &format!(" by {author}");
+    // Scalings may have come between.
+    let bad = releases.iter().rfind(|release| release.number < rollback.number && release.replaces_tasks());
+    match (bad, rollback.returns_to) {
+        (Some(bad), Some(_)) => bad.title(),
+        _ => "its last change".to_owned(),
     }
-    if !bad.note.commit.is_empty() {
-        text += &format!(" from {:.10}", bad.note.commit);
-    }
-    text
 }

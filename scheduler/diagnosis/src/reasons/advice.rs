@@ -125,6 +125,8 @@ pub enum Advice {
         SuggestedCommand::RunJob
     )]
     KeepRunning,
+    #[error("if the service is meant to exit, give it `restart: on-failure`")]
+    LetServiceExit,
     #[error(
         "set `\"restartTogether\": true` in the scheduler, the servers and the workers, since ps-lite takes no replacement for one of \
          them"
@@ -241,7 +243,9 @@ fn maximum_flags(kinds: &[ResourceKind]) -> String {
 }
 
 fn login_advice(failure: PullFailure, registry: &str) -> String {
-    let login = format!("give the cluster a login: `clusterctl images login {registry}`");
+    let login = format!(
+        "give the cluster a login, or renew the one that it has: `clusterctl images login {registry}`"
+    );
     match failure {
         PullFailure::RateLimit => format!("wait until the registry takes pulls again, or {login}"),
         PullFailure::Refused => {

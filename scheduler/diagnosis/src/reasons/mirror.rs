@@ -9,7 +9,7 @@ use super::{Recovery, after};
 /// The reason of a mirror's problem. `failure` is in the words of an agent.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum MirrorProblem {
-    #[error("it has no mirror, which needs a second machine; both must run version 0.5 or later")]
+    #[error("it has no mirror, which needs a second machine")]
     NoAgent,
     #[error("its mirror cannot be updated: {failure}{}", after(". The last snapshot is of ", .taken_at))]
     Failed { failure: String, taken_at: Option<Timestamp> },

@@ -193,6 +193,11 @@ pub enum ProblemReason {
          set / --strict` changes that"
     )]
     NoPolicy,
+    /// The arguments that name the login.
+    #[error(
+        "the registry rejects the cluster's login, so the next pull may fail; `clusterctl images login {0}` replaces it"
+    )]
+    RejectedLogin(String),
 
     #[error("apps have routes, but no connected agent serves them; to do: start an agent with `--ingress`")]
     NoIngress,

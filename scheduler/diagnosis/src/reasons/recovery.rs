@@ -109,7 +109,8 @@ impl VolumeEvidence<'_> {
             return vec![RecoveryStep::Restore { names, to: None }];
         }
         let is_there = |agent: &AgentId| !self.is_away(state, agent);
-        let roomiest = || state.target_for_claim(claim, |agent| agent.can_back_up() && is_there(&agent.id));
+        let roomiest =
+            || state.target_for_claim(claim, |agent| agent.can_hold_trees() && is_there(&agent.id));
         let to = state.agent_for_restore(claim).filter(is_there).or_else(|| Some(roomiest()?.id.clone()));
         let mut steps = Vec::from_iter(machine_off(state, &claim.agent));
         steps.push(RecoveryStep::Restore { names, to });
@@ -189,7 +190,7 @@ impl Recovery {
         let mirrored_on = set.snapshot().ok().map(|it| &it.copy.agent).filter(|it| is_reachable(state, it));
         let to = match mirrored_on {
             Some(agent) => agent.clone(),
-            None => state.target_for_claim(set.first(), Agent::can_back_up)?.id.clone(),
+            None => state.target_for_claim(set.first(), Agent::can_hold_trees)?.id.clone(),
         };
         let saved = Vec::from_iter(set.backed_up());
         let mut steps = if saved.len() < set.claims.len() {

@@ -121,7 +121,6 @@ pub enum WaitReason {
     ContainerPaused,
     #[error("no health check result yet (the first check is due within {0} s of the start)")]
     NoHealthResult(u32),
-    /// The CLI of 0.3.0 tests the beginning of this text.
     #[error("the task is not healthy: {cause}{}{}", refused_text(*.fault, *.names_port), grace_text(*.grace))]
     Unhealthy {
         cause: String,
@@ -140,6 +139,8 @@ pub enum WaitReason {
     Canary,
     #[error("the task is being stopped{}", after(" ", &.0.map(KillReason::text)))]
     Ending(Option<KillReason>),
+    #[error("the task is being stopped; an open connection, such as a WebSocket, delays that by up to {0} s")]
+    Draining(u32),
 
     #[error("the task is on agent {host}, which is not responding{}", only_if(*.has_others, " (nor are others)"))]
     OnSilentAgent { host: String, has_others: bool },
@@ -240,12 +241,9 @@ fn others_text(count: usize) -> String {
 
 fn refusal_text(refusal: &RefusalReason) -> String {
     match refusal {
-        RefusalReason::Invalid(violations) => violations
-            .list
-            .iter()
-            .map(|violation| spec::explain::spelling::respelt(&violation.message))
-            .collect::<Vec<_>>()
-            .join("; "),
+        RefusalReason::Invalid(violations) => {
+            violations.list.iter().map(|violation| violation.message.clone()).collect::<Vec<_>>().join("; ")
+        }
         other => other.to_string(),
     }
 }
@@ -254,10 +252,9 @@ fn refusal_text(refusal: &RefusalReason) -> String {
 fn refused_text(fault: Option<CheckFault>, names_port: bool) -> &'static str {
     match fault {
         Some(CheckFault::Refused) if names_port => {
-            ": the app does not listen there, or not yet. To ask the port that the task was given, remove `port` from the \
-             health check"
+            ": the app may still be starting. If it listens on $PORT0, remove `port` from the health check"
         }
-        Some(CheckFault::Refused) => ": the app does not listen there, or not yet",
+        Some(CheckFault::Refused) => ": the app may still be starting, or listens elsewhere",
         _ => "",
     }
 }
@@ -416,7 +413,6 @@ pub enum StayReason {
 pub enum RunWait {
     #[error("{reason}{}", after("; to do: ", .advice))]
     Unplaced { reason: Arc<PlacementReason>, advice: Option<Advice> },
-    /// The CLI of 0.3.0 tests the beginning of this text.
     #[error("{}: it {shortfall}", lack_text(*.kind))]
     TaskTooLarge { kind: ResourceKind, shortfall: CapacityShortfall },
     #[error("it {0}. Ask for less, or add agents")]

@@ -136,6 +136,9 @@ pub(super) fn for_wait(
             let (entry, failure) = (state.app(app)?, last_failure()?);
             for_known_failure(state, entry, failure).unwrap_or_else(|| {
                 let mend = match is_shown_with_app {
+                    _ if failure.state == TaskState::Finished && entry.project_name().is_some() => {
+                        Advice::LetServiceExit
+                    }
                     _ if failure.state == TaskState::Finished => Advice::KeepRunning,
                     _ if restarts_apart_from_ps_lite(&entry.app) => Advice::RestartTogether,
                     true => Advice::MendShownApp,

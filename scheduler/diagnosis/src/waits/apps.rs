@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use base::cold::{ColdCollect, ColdSort};
 use base::ids::AppId;
 use base::time::Timestamp;
 use state::agent_condition::ObservedConditions;
@@ -33,7 +32,7 @@ pub fn deployment_waits(
         actions.flat_map(|action| step_waits(state, deployment, &action.app, reports, now)).collect()
     };
     // There may be thousands, and each may wait.
-    let created: BTreeSet<&AppId> = deployment.created_apps().cold_collect();
+    let created: BTreeSet<&AppId> = deployment.created_apps().collect();
     let is_created = |app: &AppId| created.contains(app);
     complete(waits, |wait| advice::for_wait(state, Some(deployment), reports, wait, now, false, is_created))
 }
@@ -67,7 +66,7 @@ pub fn failing_wait(
     now: Timestamp,
 ) -> Option<Wait> {
     let failures = entry.failures.iter().filter(|failure| entry.is_of_current_config(failure));
-    let instances: BTreeSet<_> = failures.map(|failure| &failure.task.instance).cold_collect();
+    let instances: BTreeSet<_> = failures.map(|failure| &failure.task.instance).collect();
     let release = &entry.app.upgrade_strategy.release;
     let mut reason = WaitReason::LastTaskFailed { failure: failure_reason(state, last) };
     if state.down_since(entry, now).is_some() && release.watches_tasks() {
@@ -83,7 +82,7 @@ pub fn failing_wait(
 
 /// Like [`app_waits`], without most of what a person has to do: to find that for each app of a large deployment would take
 /// long.
-pub fn app_waits_without_advice(
+pub(crate) fn app_waits_without_advice(
     state: &State,
     entry: &AppEntry,
     reports: &QueueReports,
@@ -121,7 +120,7 @@ pub fn app_waits_without_advice(
 
 /// Sorts the waits, and adds what a person has to do where that is not known yet.
 fn complete(mut waits: Vec<Wait>, advice: impl Fn(&Wait) -> Option<Advice>) -> Vec<Wait> {
-    waits.cold_sort_by_key(|wait| wait.cause);
+    waits.sort_by_key(|wait| wait.cause);
     waits.iter_mut().filter(|wait| wait.advice.is_none()).for_each(|wait| wait.advice = advice(wait));
     waits
 }

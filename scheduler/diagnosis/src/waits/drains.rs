@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::cold::{ColdCollect, ColdSort};
 use base::ids::{AgentId, AppId, Owner, TaskId};
 use base::time::Timestamp;
 use planner::placement::{AgentIndex, PlanOptions, QueueReport, TaskDemand, place, placement_reason};
@@ -197,7 +196,7 @@ pub fn stays_if_drained(
     let failures = place(&mut AgentIndex::default(), &drained, &demands, options).failures;
     // Some tasks of an app may find room where others do not.
     let mut placed: BTreeMap<AppId, u32> =
-        failures.iter().map(|(app, failure)| (app.clone(), failure.placed)).cold_collect();
+        failures.iter().map(|(app, failure)| (app.clone(), failure.placed)).collect();
     let reports = failures.into_iter().map(|(app, failure)| {
         let mut report = QueueReport::new(failure.at);
         report.add_failure(&failure);
@@ -251,7 +250,7 @@ pub fn drain_wait(state: &State, app: &AppId, reports: &QueueReports) -> Option<
     let unsettled = state.unsettled_tasks(app).into_iter();
     let mut ended: Vec<(Timestamp, &Arc<Task>)> =
         unsettled.filter_map(|task| Some((drain_ends_at(state, task)?, task))).collect();
-    ended.cold_sort_by_key(|(at, _)| *at);
+    ended.sort_by_key(|(at, _)| *at);
     let (at, first, reason) =
         ended.iter().find_map(|(at, task)| Some((*at, *task, obstacle(state, task, reports)?)))?;
     // The advice names their agent.
@@ -264,7 +263,7 @@ pub fn drain_wait(state: &State, app: &AppId, reports: &QueueReports) -> Option<
 
 /// Returns an agent that takes no new task of the app only because it is cordoned or drained. While it still has one, the task that
 /// waits takes the place of that one, and has to start elsewhere.
-pub fn closed_agent<'s>(state: &'s State, app: &AppId, report: &QueueReport) -> Option<&'s Agent> {
+pub(crate) fn closed_agent<'s>(state: &'s State, app: &AppId, report: &QueueReport) -> Option<&'s Agent> {
     let lacks_nothing = report.sample.iter().filter(|unfit| unfit.reasons == [Reason::AgentMaintenance]);
     let mut agents = lacks_nothing.filter_map(|unfit| state.agents.get(&unfit.agent));
     let is_closed = |agent: &&Arc<Agent>| {

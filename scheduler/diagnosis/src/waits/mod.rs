@@ -24,10 +24,10 @@ mod task_inputs;
 mod tasks;
 mod wait;
 
-pub use apps::{app_waits, app_waits_without_advice, deployment_waits, failing_wait, queue_reason};
+pub(crate) use apps::app_waits_without_advice;
+pub use apps::{app_waits, deployment_waits, failing_wait, queue_reason};
 pub use drains::{
-    awaits_silent_agent, closed_agent, drain_ends_at, drain_wait, ends_late_because, stays_because,
-    stays_if_drained,
+    awaits_silent_agent, drain_ends_at, drain_wait, ends_late_because, stays_because, stays_if_drained,
 };
 pub use network::network_warning;
 pub use per_agent::unfit_agents;
@@ -37,6 +37,7 @@ pub use port_obstacles::{
 pub use present_cause::present_cause_first;
 pub use room_holders::old_tasks_advice;
 pub use run_waits::{RunWaits, job_shortfall};
-pub use task_inputs::{input_warnings, missing_secret};
+pub use task_inputs::input_warnings;
+pub(crate) use task_inputs::missing_secret;
 pub use tasks::{task_reason, with_machine_problem};
 pub use wait::{QueueReports, Wait, WaitCause};

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AppId, TaskId};
 use planner::placement::{QueueReport, RejectCounts};
 use spec::primitives::resources::Resources;
@@ -49,7 +48,7 @@ pub(super) fn is_room_kept(state: &State, entry: &AppEntry, report: &QueueReport
     }
     let needed = state.requirements_of(&entry.app).amounts.resources;
     let apps: BTreeSet<Option<&AppId>> =
-        agents.iter().flat_map(|agent| agent.tasks.iter().map(TaskId::app)).cold_collect();
+        agents.iter().flat_map(|agent| agent.tasks.iter().map(TaskId::app)).collect();
     let keeps_tasks = |id: &AppId| {
         let is_settled = |other: &Arc<AppEntry>| other.task_summary.settled == other.task_summary.total;
         matches!(state.phase(id), AppPhase::Maintained) && state.app(id).is_some_and(is_settled)

@@ -107,7 +107,7 @@ impl<'s> RunWaits<'s> {
     }
 
     /// Returns why a run has no agent yet: none has room, or a limit of its group leaves none.
-    pub fn room_reason(&self, run: &Run) -> Option<RunWait> {
+    pub(crate) fn room_reason(&self, run: &Run) -> Option<RunWait> {
         let reason = self.waiting_runs.get(&run.info.id).filter(|reason| !reason.is_about_spare_capacity());
         let no_room = reason.cloned().map(|reason| match self.shortfall(run) {
             Some(shortfall @ CapacityShortfall::Task { kind, .. }) => {
@@ -171,7 +171,7 @@ impl<'s> RunWaits<'s> {
     }
 
     /// Returns an instance that runs, and has failed its health checks repeatedly.
-    pub fn failing_instance(&self, run: &Run) -> Option<RunWait> {
+    pub(crate) fn failing_instance(&self, run: &Run) -> Option<RunWait> {
         if !run.job.has_health_checks() || run.is_ending() {
             return None;
         }
@@ -210,7 +210,7 @@ impl<'s> RunWaits<'s> {
     }
 
     /// Returns which agent a run waits for that is lost or does not answer, and until when.
-    pub fn away_reason(&self, run: &Run) -> Option<RunWait> {
+    pub(crate) fn away_reason(&self, run: &Run) -> Option<RunWait> {
         let (id, agent) = (&run.info.id, *self.away.get(&run.info.id)?);
         let tasks: Vec<&Arc<Task>> =
             self.state.tasks_of_run(id).filter(|task| task.agent == agent.id).collect();

@@ -62,7 +62,7 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
 }
 
 /// Names a secret of an app that does not exist. Tasks that run have its value, so only the next one fails.
-pub fn missing_secret(state: &State, entry: &AppEntry) -> Option<ProblemReason> {
+pub(crate) fn missing_secret(state: &State, entry: &AppEntry) -> Option<ProblemReason> {
     let mut names = entry.app.secrets.values().map(|secret| &secret.source);
     let name = names.find(|name| state.secret_for(entry.app.id.as_str(), name).is_none())?;
     Some(ProblemReason::MissingSecret(name.to_string()))

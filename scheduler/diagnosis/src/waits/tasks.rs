@@ -78,6 +78,7 @@ pub fn task_reason(state: &State, task: &Task) -> Option<WaitReason> {
     if let Some((cause, reason, _)) = cause_of(state, task) {
         return Some(match cause {
             WaitCause::Watch if is_canary(state, task) => WaitReason::Canary,
+            WaitCause::End if let Some(seconds) = drain_seconds(state, task) => WaitReason::Draining(seconds),
             WaitCause::End => WaitReason::Ending(state.ending_cause(task)),
             _ => reason,
         });
@@ -148,7 +149,11 @@ fn cause_of(state: &State, task: &Task) -> Option<(WaitCause, WaitReason, Timest
         Condition::UnreachableInactive => return None,
         Condition::Unreachable if !task.is_active() => return None,
         Condition::Unreachable => (WaitCause::Start, unreachable_reason(task), since),
-        Condition::Killing => (WaitCause::End, WaitReason::Ending(None), since),
+        Condition::Killing => (
+            WaitCause::End,
+            drain_seconds(state, task).map_or(WaitReason::Ending(None), WaitReason::Draining),
+            since,
+        ),
         // It is no problem, however long it lasts.
         _ if matches!(task.restart_stage(), RestartStage::Stopping | RestartStage::Stopped) => {
             (WaitCause::Watch, WaitReason::StoppedInPlace, since)
@@ -185,6 +190,12 @@ fn cause_of(state: &State, task: &Task) -> Option<(WaitCause, WaitReason, Timest
             (WaitCause::Watch, WaitReason::Watched(seconds), watched_since)
         }
     })
+}
+
+/// Returns for how long the visitors of a task that is being stopped may keep it, unless it has got its signal.
+fn drain_seconds(state: &State, task: &Task) -> Option<u32> {
+    let app = &state.app_of(&task.id)?.app;
+    (task.kill_delayed && !app.routes.is_empty()).then(|| app.drain_seconds())
 }
 
 pub(super) fn data_reason(state: &State, agent: &AgentId) -> WaitReason {

@@ -24,7 +24,8 @@ const DOCKER_WAIT_MILLIS: u64 = 30_000;
 pub type QueueReports = OrdMap<AppId, Arc<QueueReport>>;
 
 /// What is missing until an app is as it should be, or a deployment can go on. The order is that of importance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "camelCase")]
 pub enum WaitCause {
     /// A failure has stopped the deployment: a person has to retry or cancel it.
     Failure,
@@ -61,6 +62,13 @@ pub enum WaitCause {
     OldTask,
     /// Tasks run an older definition until their deployment goes on.
     Outdated,
+}
+
+impl WaitCause {
+    /// Returns the word that the API, the pages and the metrics show.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
 }
 
 /// One cause for which an app is not as it should be.
@@ -121,7 +129,7 @@ impl Wait {
     }
 
     /// Whether an agent has failed to pull the image of a task. It tries again for a minute before the task fails.
-    pub fn has_failed_pull(&self) -> bool {
+    pub(crate) fn has_failed_pull(&self) -> bool {
         self.cause == WaitCause::Start && self.pull == Some(PullStage::Retried)
     }
 
@@ -131,7 +139,7 @@ impl Wait {
     }
 
     /// Whether all tasks that it names are on agents that do not answer.
-    pub fn is_for_silent_agents(&self, state: &State, agents: &ObservedConditions) -> bool {
+    pub(crate) fn is_for_silent_agents(&self, state: &State, agents: &ObservedConditions) -> bool {
         let mut tasks = self.tasks.iter();
         !self.tasks.is_empty()
             && tasks.all(|task| self.agent_of(state, task).is_some_and(|agent| is_silent(agent, agents)))
@@ -139,7 +147,7 @@ impl Wait {
 
     /// Returns one of its tasks whose agent can neither start nor end it, because the disk there does not answer, or has not
     /// ended it for a while, because Docker does not work.
-    pub fn held_task<'s>(
+    pub(crate) fn held_task<'s>(
         &self,
         state: &'s State,
         agents: &ObservedConditions,
@@ -157,7 +165,7 @@ impl Wait {
     }
 
     /// Adds to the reason which agent its tasks wait for, if one does not answer or reports a problem of its disk or of Docker.
-    /// If such a problem holds a task ([`Self::held_task`]), the advice says how a person can end the wait.
+    /// If such a problem holds a task (`Self::held_task`), the advice says how a person can end the wait.
     pub fn with_agent(mut self, state: &State, agents: &ObservedConditions, now: Timestamp) -> Self {
         let of_tasks: Vec<&Agent> = self.tasks.iter().filter_map(|task| self.agent_of(state, task)).collect();
         let silent = of_tasks.iter().find(|agent| is_silent(agent, agents));

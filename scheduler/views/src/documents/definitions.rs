@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 use spec::app::{self, App, AppUpdate};
-use spec::explain::masking::mask_text;
+use spec::explain::text_mask::TextMask;
 use spec::job::Job;
 use spec::task::template::ContainerRole;
 use state::{AppEntry, State};
@@ -22,7 +22,7 @@ pub fn definition_by_rollback(entry: &AppEntry, earlier: Arc<App>, context: Stat
 /// Returns a new definition of an app with the number of instances that serve now, also while a failure has stopped a release
 /// with another number. If the definition differs from the current one in nothing else but larger capacities, or may not have so
 /// many instances, it keeps its own number.
-pub fn with_kept_instances(entry: &AppEntry, app: Arc<App>, context: StateContext<'_>) -> Arc<App> {
+pub(crate) fn with_kept_instances(entry: &AppEntry, app: Arc<App>, context: StateContext<'_>) -> Arc<App> {
     let (current, present) = (&*entry.app, context.state.definition_to_scale(entry).instances);
     let App { version, version_info, instances, .. } = *current;
     let upgrade_strategy = app.upgrade_strategy.with_smaller_capacities(current.upgrade_strategy);
@@ -60,9 +60,10 @@ pub fn runs(app: &App) -> String {
         return main.map(|container| runs(&container.definition())).collect::<Vec<_>>().join(", ");
     }
     let image = app.container.as_ref().and_then(|container| container.docker.as_ref());
+    let masked = |command: &str| TextMask::of(&json!({"env": app.env})).text(command);
     match (image, &app.cmd) {
         (Some(docker), _) => docker.image.clone(),
-        (None, Some(cmd)) => mask_text(cmd),
-        (None, None) => mask_text(&app.args.join(" ")),
+        (None, Some(cmd)) => masked(cmd),
+        (None, None) => masked(&app.args.join(" ")),
     }
 }

@@ -5,7 +5,7 @@ use spec::app::App;
 use spec::explain::field_change::{FieldChange, document_changes};
 
 /// Returns the fields that differ, in order. The versions of the definitions are no fields of theirs.
-pub fn field_changes(before: &App, after: &App) -> Vec<FieldChange> {
+pub(crate) fn field_changes(before: &App, after: &App) -> Vec<FieldChange> {
     if before.per_agent && after.per_agent {
         // Their number of instances follows the agents, and is nothing that a person has changed.
         return document_changes(

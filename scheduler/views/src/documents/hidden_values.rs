@@ -1,11 +1,13 @@
-//! Hides the values of variables from clients that may not see them.
+//! Hides the values of variables from clients that may not see them, and what else may be a password.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use spec::app::{App, Artifact, EnvValue, HIDDEN_VALUE, uri_without_values};
-use spec::job::Job;
+use spec::explain::text_mask::TextMask;
+use state::{JobEntry, State};
 
 use super::field_change::fields;
 use crate::request::embed::FieldSet;
@@ -13,11 +15,20 @@ use crate::request::principal::Principal;
 
 /// Hides the values of variables, those that are Docker parameters included, and the secrets in routes and in addresses of `fetch`.
 pub fn without_values(mut app: App) -> App {
+    let mut document = json!(app);
+    if TextMask::of(&document).apply(&mut document) {
+        app = Arc::unwrap_or_clone(App::from_value(&document).expect("only free text has changed"));
+    }
     hide_inputs(&mut app.env, &mut app.fetch);
     for rules in app.routes.iter_mut().map(|route| &mut route.rules) {
         let values =
             rules.basic_auth.iter_mut().map(|auth| &mut auth.users).chain(rules.request_headers.values_mut());
         values.filter(|value| !value.is_empty()).for_each(|value| *value = HIDDEN_VALUE.to_owned());
+    }
+    for hook in app.hooks.iter_mut().flat_map(|hooks| hooks.post_start.iter_mut().chain(&mut hooks.pre_stop))
+    {
+        let values = hook.env.values_mut().chain(hook.args.iter_mut().skip(1));
+        values.for_each(|value| *value = HIDDEN_VALUE.to_owned());
     }
     let containers = app
         .pod
@@ -46,7 +57,8 @@ fn hide_inputs(env: &mut BTreeMap<String, EnvValue>, artifacts: &mut [Artifact])
 }
 
 /// Hides the values of variables in the definition of a job, and the secrets in addresses of `artifacts`.
-pub fn hide_values(job: &mut Value) {
+pub(crate) fn hide_values(job: &mut Value) {
+    TextMask::of(job).apply(job);
     hide_values_of_run(&mut job["run"]);
     let roles = job.get_mut("roles").and_then(Value::as_array_mut);
     roles.into_iter().flatten().for_each(hide_values_of_run);
@@ -81,10 +93,10 @@ impl Principal {
         if self.sees_values() { fields(app) } else { fields(&without_values(app.clone())) }
     }
 
-    /// Returns the definition of a job as the client may see it.
-    pub fn visible_job(&self, job: &Job) -> Value {
-        let mut shown = json!(job);
-        if !self.sees_values() {
+    /// Returns the definition of a job as the client may see it. `whole` is the state with all tokens.
+    pub fn visible_job(&self, entry: &JobEntry, whole: &State) -> Value {
+        let mut shown = json!(&*entry.job);
+        if !self.acts_for(&entry.saved_by, whole) {
             hide_values(&mut shown);
         }
         shown

@@ -54,7 +54,8 @@ fn condition(kind: &'static str, message: &str) -> ConditionInfo {
 }
 
 fn machine_conditions(machine: &MachineConditions) -> Vec<ConditionInfo> {
-    let MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, .. } = machine;
+    let MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, firewall, .. } =
+        machine;
     let conditions = [
         ("docker", docker),
         ("disk", disk),
@@ -62,6 +63,7 @@ fn machine_conditions(machine: &MachineConditions) -> Vec<ConditionInfo> {
         ("processes", processes),
         ("dns", dns),
         ("network", network),
+        ("firewall", firewall),
         ("logs", logs),
         ("limits", limits),
     ];

@@ -72,7 +72,7 @@ pub fn app_status(
     let (address, srv_record) = address_of(whole, app, zone).unzip();
     let (srv_record, port) = (srv_record.flatten(), address.as_ref().and_then(|_| assumed_port(state, app)));
     let notes =
-        address.as_deref().map(|address| address_notes(address, srv_record.as_deref(), port.as_deref()));
+        address.as_deref().map(|address| address_notes(app, address, srv_record.as_deref(), port.as_deref()));
     let own = std::slice::from_ref(&app.id);
     let shared = shared_names(whole, own, token_group, &zone.domain);
     let mut warnings: Vec<String> = misleading_parts(app).iter().map(warning_text).collect();
@@ -309,7 +309,7 @@ fn versions(state: &State, entry: &AppEntry, tasks: &[&Arc<Task>], now: Timestam
     for task in tasks.iter().filter(|task| task.started_at.is_some()) {
         *running.entry(version_run(entry, task)).or_default() += 1;
     }
-    let verdicts = state.version_verdicts(entry, now);
+    let verdicts = super::releases::version_states(state, entry, now);
     let (mut before, mut versions) = (None::<&Arc<App>>, Vec::new());
     for app in entry.versions.iter() {
         let verdict = verdicts.get(&app.version);
@@ -319,6 +319,7 @@ fn versions(state: &State, entry: &AppEntry, tasks: &[&Arc<Task>], now: Timestam
             current: app.version == entry.app.version,
             stable: verdict == Some(&VersionVerdict::Working),
             failed: verdict == Some(&VersionVerdict::Failed),
+            rolled_back: verdict == Some(&VersionVerdict::RolledBack),
             instances: app.instances,
             tasks: running.get(&app.version).copied().unwrap_or_default(),
             runs: runs(app),

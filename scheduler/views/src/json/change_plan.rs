@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::{AppPlan, ChangePlan, DryRun, GroupPlan, PlannedEviction, RemovedApp};
-use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId, Owner};
 use diagnosis::waits::{conflict_with_master, end_first_advice, old_tasks_advice, unfit_agents};
 use planner::placement::{
@@ -69,7 +68,7 @@ impl TriedChange {
             return Err(PlanRefusal::Refused(refusal));
         }
         let (mut removed, mut deployment) = (Vec::new(), None);
-        let known: BTreeSet<AppId> = ids.iter().cloned().cold_collect();
+        let known: BTreeSet<AppId> = ids.iter().cloned().collect();
         for event in applied.events {
             match event {
                 Event::AppPut { id, .. } if !known.contains(&id) => ids.push(id),
@@ -93,7 +92,7 @@ impl TriedChange {
         }
         let mut shortages = room_shortages(&after, &apps, options, group);
         let short: Vec<AppId> = shortages.keys().cloned().collect();
-        let rooms = evicted_by(&after, &short, options).cold_collect::<BTreeMap<_, _>>();
+        let rooms = BTreeMap::from_iter(evicted_by(&after, &short, options));
         for plan in &mut apps {
             if let Some(RoomShortage { reason, mut placed }) = shortages.remove(plan.app.as_str()) {
                 if let Some(room) = rooms.get(plan.app.as_str()) {

@@ -6,7 +6,7 @@ use base::time::Timestamp;
 use diagnosis::changes::recovery_steps::recovery_steps;
 use diagnosis::measured::master_status::{MasterRole, MasterStatus};
 use diagnosis::problems::{
-    ClusterView, Problem, ProblemGroup, ProblemKind, Severity, SilentTasks, group_by_cause, problems,
+    ClusterView, Problem, ProblemGroup, ProblemKind, SilentTasks, group_by_cause, problems,
 };
 use spec::primitives::resources::Resources;
 use state::{Agent, Condition, Gang, Presence, Run, State};
@@ -57,6 +57,7 @@ pub fn all_problems(
         volume_findings: &measured.volume_findings,
         failing_routes: &measured.failing_routes,
         outlook: &measured.outlook,
+        rejected_logins: &measured.rejected_logins,
         host_addresses: &measured.host_addresses,
         blocked_transfers: &measured.blocked_transfers,
         masters: masters.unwrap_or_default(),
@@ -140,23 +141,15 @@ fn info_in(state: &State, problem: &Problem) -> ProblemInfo {
 
 fn cause_info(state: &State, group: &ProblemGroup) -> CauseInfo {
     CauseInfo {
-        severity: severity_name(group.severity).into(),
+        severity: group.severity.name().into(),
         problem: info_in(state, &group.cause),
         affects: group.effects.iter().map(|effect| info_in(state, effect)).collect(),
         affects_left_out: group.effects_left_out,
     }
 }
 
-fn severity_name(severity: Severity) -> &'static str {
-    match severity {
-        Severity::Critical => "critical",
-        Severity::Warning => "warning",
-        Severity::Notice => "notice",
-    }
-}
-
 /// Returns a problem as the API shows it.
-pub fn problem_info(problem: &Problem) -> ProblemInfo {
+pub(crate) fn problem_info(problem: &Problem) -> ProblemInfo {
     let kind = match problem.kind {
         ProblemKind::Master => "master",
         ProblemKind::Agent => "agent",
@@ -171,7 +164,7 @@ pub fn problem_info(problem: &Problem) -> ProblemInfo {
         ProblemKind::Volume => "volume",
     };
     ProblemInfo {
-        severity: severity_name(problem.severity).into(),
+        severity: problem.severity.name().into(),
         unknown: problem.is_unknown,
         kind: kind.into(),
         name: problem.name.clone(),

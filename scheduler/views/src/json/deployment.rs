@@ -62,7 +62,7 @@ pub(super) fn wait_info(state: &State, wait: Wait, standings: &Standings) -> Wai
         check_failed: (cause == WaitCause::Health).then(|| reason.is_failed_check()),
         kept_unhealthy: reason.is_kept_unhealthy().then_some(true),
         app: app.to_string(),
-        cause: cause_name(cause).into(),
+        cause: cause.name().into(),
         count,
         progress: progress.map(String::from),
         reason: reason.to_string(),
@@ -70,28 +70,6 @@ pub(super) fn wait_info(state: &State, wait: Wait, standings: &Standings) -> Wai
         standing: standings.of_app(&app).filter(|_| cause == WaitCause::Placement).cloned(),
         tasks: texts(tasks),
         until,
-    }
-}
-
-fn cause_name(cause: WaitCause) -> &'static str {
-    match cause {
-        WaitCause::Failure => "failure",
-        WaitCause::Promotion => "promotion",
-        WaitCause::OldDefinition => "oldDefinition",
-        WaitCause::Data => "data",
-        WaitCause::Drain => "drain",
-        WaitCause::Placement => "placement",
-        WaitCause::Infeasible => "infeasible",
-        WaitCause::Ports => "ports",
-        WaitCause::LaunchDelay => "launchDelay",
-        WaitCause::Dependency => "dependency",
-        WaitCause::Start => "start",
-        WaitCause::Health => "health",
-        WaitCause::Readiness => "readiness",
-        WaitCause::Watch => "watch",
-        WaitCause::End => "end",
-        WaitCause::OldTask => "oldTask",
-        WaitCause::Outdated => "outdated",
     }
 }
 

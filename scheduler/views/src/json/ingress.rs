@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use api::{AcmeInfo, IngressInfo, IngressSettingsInfo, RouteCertificateInfo, RouteInfo, RouteList};
-use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use diagnosis::measured::ingresses::IngressSummary;
@@ -94,15 +93,6 @@ pub fn ingress_settings(state: &State) -> IngressSettingsInfo {
     }
 }
 
-/// Returns the name of a source in responses and metrics.
-pub fn source_name(source: &CertificateSource) -> &'static str {
-    match source {
-        CertificateSource::Local => "local",
-        CertificateSource::Acme { .. } => "acme",
-        CertificateSource::Secret { .. } => "secret",
-    }
-}
-
 fn scope(measured: &MeasuredAgents) -> RoutingScope {
     if measured.serves_localhost { RoutingScope::WithLocalhost } else { RoutingScope::Declared }
 }
@@ -131,7 +121,7 @@ fn route_infos(
     // Another route of the same host may name its certificate.
     let needs = state.certificate_needs(scope(measured));
     let needs: BTreeMap<&str, &CertificateNeed> =
-        needs.iter().map(|need| (need.host.as_str(), need)).cold_collect();
+        needs.iter().map(|need| (need.host.as_str(), need)).collect();
     let front = ingresses(state, measured).find(|(_, ingress)| ingress.http.or(ingress.https).is_some());
     let info = |status: &RouteStatus| {
         let (route, is_served) = (&status.route, status.obstacle.is_none());
@@ -160,7 +150,7 @@ fn route_infos(
             backend_count: backends.len(),
             backends: texts(backends.iter().take(BACKENDS_SHOWN_MAX).map(|backend| backend.address)),
             certificate: certificate.map(|status| RouteCertificateInfo {
-                source: status.source.as_ref().map(|source| source_name(source).into()),
+                source: status.source.as_ref().map(|source| source.name().into()),
                 expires_at: status.expires_at,
                 problem: certificate_reason(&status).map(|reason| reason.to_string()),
             }),
@@ -225,10 +215,11 @@ fn url(
     };
     let port = |listener: Option<SocketAddr>| listener.map(|address| address.port());
     let (http, https) = front.map_or((Some(80), Some(443)), |(_, it)| (port(it.http), port(it.https)));
-    let prefers_https = certificate.is_some_and(|status| {
-        let is_trusted = status.source.as_ref().is_some_and(|source| *source != CertificateSource::Local);
-        is_trusted || status.is_ordering || route.options.redirect_to_https || http.is_none()
-    });
+    let prefers_https = route.needs_https()
+        || certificate.is_some_and(|status| {
+            let is_trusted = status.source.as_ref().is_some_and(|source| *source != CertificateSource::Local);
+            is_trusted || status.is_ordering || route.options.redirect_to_https || http.is_none()
+        });
     match (https.filter(|_| prefers_https), http) {
         (Some(443), _) => format!("https://{host}{path}"),
         (Some(port), _) => format!("https://{host}:{port}{path}"),

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{LossEffect, MachineForecast, MachineInfo, MachineList};
-use base::cold::ColdCollect;
 use base::ids::AgentId;
 use diagnosis::forecast::{Fate, Outlook, fates_after_loss};
 use diagnosis::measured::host_addresses;
@@ -94,8 +93,7 @@ pub fn forecasts<'a>(
                 measured.conditions.silent_since(&agent.id, options.now).or(lost_at).unwrap_or(options.now);
             let fates = fates_after_loss(&mut index, state, agent, PlanOptions { now, ..options });
             effects.extend(fates.iter().map(|(name, fate)| effect(name, fate.keyword(), fate.to_string())));
-            let own =
-                [&[agent.info.ip], &agent.info.outside.public_ips[..]].concat().cold_collect::<BTreeSet<_>>();
+            let own = BTreeSet::from_iter([&[agent.info.ip], &agent.info.outside.public_ips[..]].concat());
             let is_kept_right = state.certificates.ingress.hook_job.is_some();
             for (host, addresses) in host_addresses::visible(&measured.host_addresses, state) {
                 let floats =
@@ -145,7 +143,7 @@ pub(super) fn outlook_line(state: &State, outlook: &Outlook, masters_up: usize) 
         let apps = all
             .filter(|(.., fate)| is_meant(fate))
             .map(|(app, agent, _)| (app, agent))
-            .cold_collect::<BTreeMap<_, _>>();
+            .collect::<BTreeMap<_, _>>();
         let named =
             apps.iter().take(NAMED_MAX).map(|(app, agent)| format!("{app} (on {})", state.host_of(agent)));
         let more =

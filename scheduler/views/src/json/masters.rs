@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::{MasterDetails, MasterList};
 use base::ids::KeyId;
-use diagnosis::measured::master_status::{self, MasterStatus, role_name};
+use diagnosis::measured::master_status::{self, MasterStatus};
 use spec::wire::Fence;
 use state::State;
 
@@ -33,7 +33,7 @@ pub(super) fn master_details(status: &MasterStatus, certificate_days_left: Optio
         rpc: info.map(|info| info.rpc.to_string()),
         dns: info.map(|info| info.dns.to_string()),
         version: info.map(|info| info.version.clone()),
-        role: role_name(status.role).into(),
+        role: status.role.name().into(),
         leader: status.leader,
         reachable: status.reachable,
         no_answer: status.no_answer().map(str::to_owned),

@@ -9,11 +9,13 @@ use base::time::Timestamp;
 use diagnosis::measured::host_addresses::{self, HostAddresses};
 use diagnosis::measured::ingresses::IngressSummaries;
 use diagnosis::measured::load_history::UsePeaks;
+use diagnosis::measured::rejected_logins::{self, RejectedLogins};
 use diagnosis::measured::usage::UsageReport;
 use diagnosis::measured::volume_copies::SetAsideCopy;
 use diagnosis::problems::ProblemTimes;
 use diagnosis::waits::QueueReports;
 use planner::autoscaling::ScaleFinding;
+use planner::bad_releases::TrialReports;
 use planner::placement::{QueueReport, RunReasons};
 use serde::{Deserialize, Serialize};
 use spec::wire::{ResourceUsage, Usage};
@@ -53,9 +55,15 @@ pub struct MeasuredAgents {
     /// The apps whose visitors get errors.
     #[serde(default)]
     pub failing_routes: Arc<diagnosis::measured::visitor_errors::FailingRoutes>,
+    /// How recent changes fare with visitors.
+    #[serde(default)]
+    pub trials: Arc<TrialReports>,
     /// What the loss of a machine would do.
     #[serde(default)]
     pub outlook: Arc<diagnosis::forecast::Outlook>,
+    /// The registry logins that no longer work.
+    #[serde(default)]
+    pub rejected_logins: Arc<RejectedLogins>,
     /// What the hosts of routes resolve to.
     #[serde(default)]
     pub host_addresses: Arc<HostAddresses>,
@@ -118,6 +126,7 @@ impl MeasuredAgents {
             .collect();
         let waiting_runs = self.waiting_runs.iter().filter(|(run, _)| state.runs.contains_key(*run));
         let failing = self.failing_routes.iter().filter(|(app, _)| state.apps.contains_key(*app));
+        let trials = self.trials.iter().filter(|(app, _)| state.apps.contains_key(*app));
         let shown = app.and_then(|path| state.app_by_path(path)).map(|entry| &entry.app.id);
         Self {
             peaks: only_of(&self.peaks, shown),
@@ -131,7 +140,9 @@ impl MeasuredAgents {
             ingresses: self.ingresses.clone(),
             serves_localhost: self.serves_localhost,
             failing_routes: Arc::new(failing.map(|(app, errors)| (app.clone(), *errors)).collect()),
+            trials: Arc::new(trials.map(|(app, trial)| (app.clone(), trial.clone())).collect()),
             outlook: Arc::new(super::machines::visible_outlook(state, &self.outlook)),
+            rejected_logins: Arc::new(rejected_logins::standing(&self.rejected_logins, state)),
             host_addresses: Arc::new(host_addresses::visible(&self.host_addresses, state)),
             volumes: self.volumes.clone(),
             traffic: self.traffic.clone(),

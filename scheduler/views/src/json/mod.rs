@@ -9,6 +9,7 @@ pub mod change_plan;
 pub mod channels;
 pub mod cluster_status;
 pub mod deployment;
+pub mod firewall;
 pub mod ingress;
 pub mod job;
 pub mod load;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{NetworkAddressInfo, NetworkMachineInfo, NetworkStatus};
-use base::cold::ColdCollect;
 use base::ids::AgentId;
 use spec::app::cluster_network::SERVICE_DOMAIN;
 use spec::wire::network::{NetworkReport, NetworkTable};
@@ -45,7 +44,7 @@ pub fn network_status(
 }
 
 fn addresses(network: &ClusterNetwork, table: NetworkTable) -> Vec<NetworkAddressInfo> {
-    let mut of_apps: BTreeMap<_, _> = table.apps.into_iter().map(|app| (app.address, app)).cold_collect();
+    let mut of_apps: BTreeMap<_, _> = table.apps.into_iter().map(|app| (app.address, app)).collect();
     let apps = network.addresses.iter().filter_map(|(name, assigned)| {
         let (AddressName::App(id), Some(app)) = (name, of_apps.remove(&assigned.address)) else {
             return None;

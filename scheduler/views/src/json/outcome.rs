@@ -41,6 +41,7 @@ fn judge(state: &State, inquiry: Inquiry<'_>, now: Timestamp) -> Outcome {
         reports: &measured.queue_reports,
         agents: &measured.conditions,
         failing_routes: &measured.failing_routes,
+        trials: &measured.trials,
         ending,
         starting,
         unserved: &unserved,
@@ -66,7 +67,7 @@ pub fn outcome_info(state: &State, inquiry: Inquiry<'_>, now: Timestamp) -> Outc
             Some(entry) => app_outcome(state, entry, *stage, waits, inquiry.measured, now),
             None => removed_app(waits),
         };
-        AppOutcome { id: app.to_string(), state: stage_name(*stage).into(), ..info }
+        AppOutcome { id: app.to_string(), state: stage.name().into(), ..info }
     };
     let (phase, result) = keywords(&verdict);
     OutcomeInfo {
@@ -129,14 +130,18 @@ fn is_at_fault(state: &State, verdict: &Verdict) -> bool {
     verdict.failure().is_some_and(|failure| match failure.kind {
         FailureKind::Stopped | FailureKind::Reverted | FailureKind::Unserved | FailureKind::Errors => true,
         FailureKind::Unreachable => false,
-        _ => state.app(&failure.app).is_some_and(|entry| !entry.has_stable_config()),
+        _ => state.app(&failure.app).is_some_and(|entry| {
+            !entry.has_stable_config() || entry.rejection_of(entry.app.config_version()).is_some()
+        }),
     })
 }
 
 fn keywords(verdict: &Verdict) -> (&'static str, &'static str) {
     let failure = match verdict {
         Verdict::Deploying => return ("running", "deploying"),
-        Verdict::Watching | Verdict::WatchingVisitors => return ("running", "watching"),
+        Verdict::Watching | Verdict::WatchingVisitors | Verdict::Concluding(_) => {
+            return ("running", "watching");
+        }
         Verdict::Canaries(_) => return ("paused", "canaries"),
         Verdict::Complete | Verdict::Followed => return ("succeeded", "complete"),
         Verdict::Unchanged => return ("succeeded", "unchanged"),
@@ -160,25 +165,6 @@ fn keywords(verdict: &Verdict) -> (&'static str, &'static str) {
     ("failed", failure)
 }
 
-fn stage_name(stage: AppStage) -> &'static str {
-    match stage {
-        AppStage::Healthy => "healthy",
-        AppStage::Started => "started",
-        AppStage::Running => "running",
-        AppStage::Exited => "exited",
-        AppStage::Created => "created",
-        AppStage::Scheduled => "scheduled",
-        AppStage::Removed => "removed",
-        AppStage::Superseded => "superseded",
-        AppStage::Unreachable => "unreachable",
-        AppStage::Waiting => "waiting",
-        AppStage::Starting => "starting",
-        AppStage::Restarting => "restarting",
-        AppStage::Stopping => "stopping",
-        AppStage::Failed => "failed",
-    }
-}
-
 /// `waits` are those of its deployment.
 fn app_outcome(
     state: &State,
@@ -200,7 +186,7 @@ fn app_outcome(
     let is_obstacle = |wait: &&WaitInfo| {
         wait.advice.is_some()
             || matches!(wait.cause(), WaitKind::Placement | WaitKind::Readiness)
-            || wait.has_failed_check()
+            || wait.check_failed == Some(true)
     };
     let obstacle = current().find(is_obstacle).map(WaitInfo::reason_and_advice);
     let progress = current().find_map(|wait| wait.progress.clone());
@@ -229,7 +215,7 @@ fn app_outcome(
         is_held_up: obstacle.is_some() || crash.is_some() || first.is_none() && progress.is_some(),
         waits_for: obstacle.or(first).or(progress).or(crash).or_else(|| watch_reason(state, entry, stage)),
         lacks_room: waits.iter().any(|wait| wait.cause() == WaitKind::Placement),
-        fails_checks: waits.iter().any(WaitInfo::has_failed_check),
+        fails_checks: waits.iter().any(|wait| wait.check_failed == Some(true)),
         standing: waits.iter().find_map(|wait| wait.standing.clone()),
         ..AppOutcome::default()
     }

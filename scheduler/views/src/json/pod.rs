@@ -13,9 +13,7 @@ use spec::app::{App, ContainerResources, HostPort, PodEndpoint};
 use spec::task::template::{ContainerRole, TemplateContainer};
 use state::{AppEntry, Condition, Goal, State, Task, TaskFailure};
 
-use super::task::{
-    condition_name, container_report, container_state, ip_addresses, local_volumes, state_names,
-};
+use super::task::{container_report, container_state, ip_addresses, local_volumes, state_names};
 use crate::lookup::task_host;
 use crate::request::embed::FieldSet;
 
@@ -229,8 +227,8 @@ fn instance_agent(state: &State, task: &Task) -> InstanceAgent {
 pub fn killed_instance(state: &State, task: &Task) -> KilledInstance {
     let (condition, goal) = match task.goal {
         _ if !state.tasks.contains_key(&task.id) => ("Finished", "Stopped"),
-        Goal::Running | Goal::Restarting => (condition_name(task.condition), "Running"),
-        Goal::Decommissioned => (condition_name(task.condition), "Decommissioned"),
+        Goal::Running | Goal::Restarting => (task.condition.name(), "Running"),
+        Goal::Decommissioned => (task.condition.name(), "Decommissioned"),
     };
     KilledInstance {
         instance_id: task.id.instance.to_string(),

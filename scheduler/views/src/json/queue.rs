@@ -40,7 +40,7 @@ pub fn queue_item<'s>(
     let unused = |unfit: &UnfitAgent| {
         Some(UnusedOffer {
             offer: offer(state.agents.get(&unfit.agent)?),
-            reason: unfit.reasons.iter().map(|reason| reason_name(*reason).into()).collect(),
+            reason: unfit.reasons.iter().map(|reason| reason.name().into()).collect(),
             timestamp: report.last_unused_at.unwrap_or(report.since),
             detail: options.details.then(|| unfit.detail.to_string()),
         })
@@ -78,7 +78,7 @@ fn reject_summary(rejects: &RejectCounts) -> Vec<Rejects> {
     let step = |(reason, declined): (Reason, u64)| {
         let processed = left;
         left = left.saturating_sub(declined);
-        Rejects { reason: reason_name(reason).into(), declined, processed }
+        Rejects { reason: reason.name().into(), declined, processed }
     };
     Reason::ALL.into_iter().zip(rejects.declined).map(step).collect()
 }
@@ -124,22 +124,6 @@ fn free_port_ranges(agent: &Agent) -> Vec<PortRange> {
         add(begin, u32::from(*last) + 1);
     }
     free
-}
-
-/// Returns Marathon's name of a reason.
-pub fn reason_name(reason: Reason) -> &'static str {
-    match reason {
-        Reason::UnfulfilledRole => "UnfulfilledRole",
-        Reason::UnfulfilledConstraint => "UnfulfilledConstraint",
-        Reason::NoCorrespondingReservationFound => "NoCorrespondingReservationFound",
-        Reason::AgentMaintenance => "AgentMaintenance",
-        Reason::InsufficientCpus => "InsufficientCpus",
-        Reason::InsufficientMemory => "InsufficientMemory",
-        Reason::InsufficientDisk => "InsufficientDisk",
-        Reason::InsufficientGpus => "InsufficientGpus",
-        Reason::InsufficientPorts => "InsufficientPorts",
-        Reason::DeclinedScarceResources => "DeclinedScarceResources",
-    }
 }
 
 #[cfg(test)]

@@ -1,15 +1,14 @@
 //! The releases of a group, what one would change, and when the group expires.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{ChangePlan, ExpiryInfo, GroupReleaseInfo, ReleaseEffects, ReleaseList, ReleaseOrigin};
-use base::cold::ColdCollect;
 use base::ids::GroupId;
 use base::time::Timestamp;
 use imbl::ordmap::DiffItem;
 use spec::app::App;
 use spec::app::routing::AppRouting;
-use state::{GroupRelease, State};
+use state::{AppEntry, GroupRelease, State, VersionVerdict};
 
 /// Returns the release that has made this version of an app, if one has.
 pub fn origin_of(state: &State, app: &App) -> Option<ReleaseOrigin> {
@@ -34,38 +33,59 @@ pub(super) fn origin(release: &GroupRelease) -> ReleaseOrigin {
     }
 }
 
+/// The last two releases have also failed if their commands would say so now.
+fn has_failed(state: &State, group: &GroupId, release: &GroupRelease, now: Timestamp) -> bool {
+    let is_recent = state.releases_of_group(group).iter().rev().take(2).any(|it| it.number == release.number);
+    state.is_failed_release(release, now)
+        || is_recent && super::outcome::has_failed(state, group, release.version, now)
+}
+
+/// Returns what to call the versions of an app, in the words of the releases that have had them.
+pub fn version_states(
+    state: &State,
+    entry: &AppEntry,
+    now: Timestamp,
+) -> BTreeMap<Timestamp, VersionVerdict> {
+    let group = GroupId::of_app(&entry.app.id);
+    let mut states = state.version_states(entry, now, |release| has_failed(state, &group, release, now));
+    if state.down_since(entry, now).is_some() {
+        states
+            .retain(|version, verdict| *version != entry.app.version || *verdict != VersionVerdict::Working);
+    }
+    states
+}
+
 /// Lists the releases of a group, and the expiries that concern it.
 pub fn release_list(state: &State, group: &GroupId, now: Timestamp) -> ReleaseList {
     let all = state.releases_of_group(group);
     let current = all.iter().rposition(|release| state.is_current_release(group, release));
     let releases = all.iter().enumerate().rev().map(|(position, release)| {
-        let changed = release.definitions().filter(|app| app.version == release.version);
         let before = all[..position].last().filter(|_| release.apps.is_some());
         let removed = before.into_iter().flat_map(|before| before.definitions());
         GroupReleaseInfo {
             origin: origin(release),
             version: release.version,
-            changed: changed.map(|app| app.id.to_string()).collect(),
+            changed: release.changed_definitions().map(|app| app.id.to_string()).collect(),
             removed: removed.filter(|app| !release.has_app(&app.id)).map(|app| app.id.to_string()).collect(),
             current: current == Some(position),
-            failed: state.is_failed_release(release, now)
-                || position + 2 >= all.len()
-                    && super::outcome::has_failed(state, group, release.version, now),
+            failed: has_failed(state, group, release, now),
             rolled_back: state.is_rolled_back(group, release),
+            implicit: release.note.is_implicit,
         }
     });
     let expiries =
         state.expiries.iter().filter(|(id, _)| id.contains(group.as_str()) || group.contains(id.as_str()));
     let expiries =
         expiries.map(|(id, expiry)| ExpiryInfo { group: id.to_string(), expires_at: expiry.ends_at() });
-    let last_from_client =
-        all.iter().rfind(|release| !release.is_automatic() && release.returns_to.is_none());
+    let last_from_client = all.iter().rfind(|release| {
+        !release.is_automatic() && release.returns_to.is_none() && !release.note.is_implicit
+    });
     ReleaseList {
         group: group.to_string(),
         releases: releases.collect(),
         expiries: expiries.collect(),
         protected: state.protected_group(group.as_str()).map(ToString::to_string),
-        takes_releases: state.feature_level().since_0_6(),
+        takes_releases: true,
         starts_services: true,
         repository: state.repository_of(group).to_owned(),
         notices: last_from_client.map(|release| release.note.notices.clone()).unwrap_or_default(),
@@ -100,7 +120,7 @@ pub(super) fn effects(before: &State, after: &State, plan: &ChangePlan) -> Relea
         let routes = ids()
             .filter_map(|id| state.app_by_path(id))
             .flat_map(|it| AppRouting::read(&it.app, true).routes);
-        routes.map(|route| route.address.to_string()).cold_collect::<BTreeSet<_>>()
+        routes.map(|route| route.address.to_string()).collect::<BTreeSet<_>>()
     });
     effects.added_routes = new.difference(&old).cloned().collect();
     effects.removed_routes = old.difference(&new).cloned().collect();

@@ -2,7 +2,7 @@
 
 use api::{ResultsBudget, RunResults, SavedTaskInfo};
 use base::ids::{JobId, RunId};
-use state::{Presence, State};
+use state::State;
 
 /// Lists the results and checkpoints of a run, which the masters may have forgotten otherwise.
 pub fn run_results(state: &State, run: &RunId) -> RunResults {
@@ -41,12 +41,12 @@ pub fn run_results(state: &State, run: &RunId) -> RunResults {
 /// Describes the space that a job shares with others. `state` is the whole state.
 pub fn results_budget(state: &State, job: &JobId) -> ResultsBudget {
     let space = state.saved_space(job);
-    let mut agents = state.agents.values().filter(|agent| agent.presence == Presence::NotLost);
+
     ResultsBudget {
         group: space.group.to_string(),
         bytes: space.bytes,
         max_bytes: space.max_bytes,
         refusal: space.check(1, None).err().map(|refusal| refusal.to_string()),
-        supported: state.feature_level().since_0_5() && agents.all(|agent| agent.can_save_files()),
+        supported: true,
     }
 }

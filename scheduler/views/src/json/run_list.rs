@@ -8,6 +8,7 @@ use api::{RunDetails, RunSummary};
 use base::ids::{JobId, RunId};
 use base::time::Timestamp;
 use spec::Resources;
+use spec::explain::masking::mask_text;
 use spec::job::{Job, RECORDED_LABEL};
 use state::{EndedRun, Run, RunInfo, RunRecord, State, StoredRecord};
 
@@ -114,7 +115,7 @@ impl ListedRun {
         RunSummary {
             labels: job.labels.clone(),
             time_limit_seconds,
-            description: job.description.clone(),
+            description: job.description.as_deref().map(mask_text),
             part_of: job.part_of(),
             ..summary_of(run, info, resources)
         }
@@ -135,13 +136,20 @@ impl ListedRun {
     }
 }
 
+/// Returns the description or the command that the history has of a run, without what may be a password.
+pub fn shown_description(recorded: &str) -> String {
+    // The history may have cut an address before the @ by which its password is known.
+    let is_cut = recorded.len() + char::MAX.len_utf8() > state::RECORDED_TEXT_BYTES;
+    mask_text(recorded.rsplit_once(' ').filter(|_| is_cut).map_or(recorded, |(whole_words, _)| whole_words))
+}
+
 /// Describes a run of the history.
 pub fn recorded_summary(record: RunRecord) -> RunSummary {
     let RunRecord { run, description, label, resources, limit_seconds, part_of } = record;
     RunSummary {
         labels: (!label.is_empty()).then(|| (RECORDED_LABEL.to_owned(), label)).into_iter().collect(),
         time_limit_seconds: limit_seconds,
-        description: (!description.is_empty()).then_some(description),
+        description: (!description.is_empty()).then(|| shown_description(&description)),
         part_of,
         ..summary_of(ended_run(&run, FieldSet::Extended), &run.info, resources)
     }

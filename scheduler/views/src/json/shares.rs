@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{EvictionInfo, HolderInfo, PartialAmounts, QuotaInfo, QuotaList, StandingInfo};
-use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId, Owner, RunId};
 use planner::queue::{QueueStanding, QueueView};
 use serde::{Deserialize, Serialize};
@@ -70,7 +69,7 @@ pub fn quota_list(state: &State, group: &GroupId) -> QuotaList {
         |other: &&GroupId| other.contains(group.as_str()) && state.quotas().contains_key(*other);
     let groups = state.quotas().keys().chain(state.shares().keys());
     let groups: BTreeSet<&GroupId> =
-        groups.filter(|other| group.contains(other.as_str()) || has_quota_around(other)).cold_collect();
+        groups.filter(|other| group.contains(other.as_str()) || has_quota_around(other)).collect();
     let quotas = groups.into_iter().map(|group| quota_info(state, group)).collect();
     QuotaList { capacity: amounts(state.capacity()), quotas }
 }

@@ -146,19 +146,6 @@ pub fn mesos_state(condition: Condition) -> &'static str {
     }
 }
 
-/// Returns Marathon's name of a condition (marathon.md section 1.9).
-pub fn condition_name(condition: Condition) -> &'static str {
-    match condition {
-        Condition::Provisioned => "Provisioned",
-        Condition::Staging => "Staging",
-        Condition::Starting => "Starting",
-        Condition::Running => "Running",
-        Condition::Killing => "Killing",
-        Condition::Unreachable => "Unreachable",
-        Condition::UnreachableInactive => "UnreachableInactive",
-    }
-}
-
 /// Returns the Mesos state and Marathon's condition of a reported task state.
 pub fn state_names(state: TaskState) -> (&'static str, &'static str) {
     match state {

@@ -58,14 +58,20 @@ fn event(at: Timestamp, kind: &'static str, subject: &str, text: String) -> Time
 }
 
 fn version_events(entry: &AppEntry) -> impl Iterator<Item = TimelineEvent> {
-    entry.versions.iter().map(|app| {
+    let mut config_before = None;
+    entry.versions.iter().map(move |app| {
+        let config = app.config_version();
+        let has_other_tasks =
+            config_before.replace(config).map_or(config == app.version, |before| before != config);
+        let is_return =
+            config < app.version || entry.inputs_of(config).is_some_and(|inputs| inputs.is_restored);
+
         let (kind, text) = match entry.scale_decisions.iter().find(|decision| decision.version == app.version)
         {
             Some(decision) => ("autoscale", format!("scaled {decision}")),
-            None if app.config_version() == app.version => {
-                ("deployment", format!("deployed {}", one_line(&runs(app))))
-            }
-            None => ("scale", format!("scaled to {}", app.instances)),
+            None if !has_other_tasks => ("scale", format!("scaled to {}", app.instances)),
+            None if is_return => ("deployment", format!("rolled back to {}", one_line(&runs(app)))),
+            None => ("deployment", format!("deployed {}", one_line(&runs(app)))),
         };
         event(app.version, kind, app.id.as_str(), text)
     })

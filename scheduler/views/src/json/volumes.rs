@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{MirrorInfo, VolumeCopyInfo, VolumeInfo, VolumeList, VolumeTransferInfo};
-use base::cold::ColdCollect;
 use base::ids::AgentId;
 use base::time::Timestamp;
 use diagnosis::measured::volume_copies::SetAsideCopy;
@@ -40,7 +39,7 @@ pub fn volume_info(state: &State, claim: &VolumeClaim, measured: VolumeMeasureme
     let (apps, key) = (state.apps_sharing(claim), claim.key());
     let mounts = apps.iter().flat_map(|entry| &entry.app.shared_volumes);
     let mounts = mounts.filter(|mount| key.shared_name() == Some(&mount.name));
-    let targets: BTreeSet<&str> = mounts.map(|mount| mount.target.as_str()).cold_collect();
+    let targets: BTreeSet<&str> = mounts.map(|mount| mount.target.as_str()).collect();
     let volumes = || definition.iter().flat_map(|app| app.persistent_volumes());
     let index = definition.as_ref().filter(|app| app.indexed).map(|_| claim.index.to_string());
     let is_lost = state.agents.get(&claim.agent).is_none_or(|agent| agent.presence == Presence::Lost);

@@ -45,6 +45,12 @@ impl FieldSet {
         matches!(self, Self::MarathonWithoutValues | Self::ExtendedWithoutValues)
     }
 
+    /// Returns the same fields without the values of variables.
+    #[must_use]
+    pub fn without_values(self) -> Self {
+        if self.is_extended() { Self::ExtendedWithoutValues } else { Self::MarathonWithoutValues }
+    }
+
     /// Returns the value of a field that Marathon does not have; `None` if it is not shown.
     pub fn extension<T>(self, value: impl FnOnce() -> T) -> Option<T> {
         self.is_extended().then(value)

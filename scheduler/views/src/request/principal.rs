@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::ids::GroupId;
 use base::time::Timestamp;
 use keys::TokenHash;
-use state::{Access, AccessRole};
+use state::{Access, AccessRole, State, Submitter};
 
 /// Name of clients that have proved nothing, while no access token is required.
 pub const WITHOUT_TOKEN: &str = "no token";
@@ -37,6 +37,21 @@ impl Principal {
     /// Whether the client may see the values of variables.
     pub fn sees_values(&self) -> bool {
         self.role > AccessRole::View
+    }
+
+    /// Returns what the client's runs record of it. `whole` is the state with all tokens.
+    pub fn as_submitter(&self, whole: &State) -> Submitter {
+        let unix_user = whole.access.tokens.get(&self.name).and_then(|token| token.unix_user.clone());
+        Submitter { name: self.name.clone(), unix_user }
+    }
+
+    /// Whether the client may enter the runs of `owner`, and see the variables of their jobs. What was submitted before 0.5 has no
+    /// owner.
+    pub fn acts_for(&self, owner: &Submitter, whole: &State) -> bool {
+        self.sees_values()
+            && (self.role >= AccessRole::Operate
+                || owner.name.is_empty()
+                || owner.is(&self.as_submitter(whole)))
     }
 
     /// Returns a process that may use the keys of a master.

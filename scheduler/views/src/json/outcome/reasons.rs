@@ -134,9 +134,8 @@ fn reason_lines(id: &str, waits: &[WaitInfo], failure: Option<&FailureInfo>, tol
     let is_stop_told =
         waits.iter().any(|wait| wait.cause() == WaitKind::Failure && told.contains(&wait.reason));
     // That a failed task is being ended is no cause, unless an agent says what keeps it from that.
-    let is_cause = |wait: &&WaitInfo| {
-        failure.is_none() || wait.cause() != WaitKind::End || wait.obstacle_to_end().is_some()
-    };
+    let is_cause =
+        |wait: &&WaitInfo| failure.is_none() || wait.cause() != WaitKind::End || wait.agent_problem.is_some();
     let causes = if is_stop_told { Vec::new() } else { Vec::from_iter(waits.iter().filter(is_cause)) };
     // What is wrong with tasks of an older definition may be corrected, and the deployment replaces them.
     let is_current = |wait: &&WaitInfo| wait.cause() != WaitKind::OldTask;
