@@ -25,14 +25,14 @@ pub fn label_selector(text: &str) {
     }
 }
 
-/// Decodes a message of an agent that speaks version `protocol`.
-pub fn agent_message(frame: &[u8], protocol: u16) {
-    match AgentFrame::decode(frame, protocol) {
+/// Decodes a message of an agent.
+pub fn agent_message(frame: &[u8]) {
+    match AgentFrame::decode(frame) {
         Ok(AgentFrame::Message(message)) => {
-            let written = message.encode(protocol).expect("a message is written");
+            let written = message.encode().expect("a message is written");
             same(
                 &AgentFrame::Message(message),
-                &AgentFrame::decode(&written, protocol).expect("what was written is read"),
+                &AgentFrame::decode(&written).expect("what was written is read"),
             );
         }
         Ok(AgentFrame::Usage(UsageUpdate::Full(report) | UsageUpdate::Changes(report))) => {

@@ -16,7 +16,7 @@ use master::context::keys::KeysError;
 use master::context::options::MasterOptions;
 use master::context::{CommandError, MasterContext};
 use master::dns_zone::{self, ZoneOutputs};
-use master::leader::{control_driver, load_driver, problem_reporter};
+use master::leader::{bad_releases, control_driver, load_driver, problem_reporter, registry_logins};
 use master::quorum::membership::{self, Membership};
 use master::quorum::peers::{self, JoinError, PeerTransport, Peers, ReportForwarder};
 use master::quorum::{disk_reports, leader_probe, load_copies};
@@ -172,12 +172,10 @@ impl Master {
         )));
         tasks.spawn(boxed(proposer::run(receivers.commands, cluster.clone(), log.clone(), shutdown.clone())));
         tasks.spawn(boxed(assign_cluster_id(cluster.clone(), shutdown.clone())));
-        tasks.spawn(boxed(control_driver::run_with_peers(
-            cluster.clone(),
-            Some(peers.clone()),
-            shutdown.clone(),
-        )));
+        tasks.spawn(boxed(control_driver::run(cluster.clone(), Some(peers.clone()), shutdown.clone())));
         tasks.spawn(boxed(load_driver::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(bad_releases::run(cluster.clone(), shutdown.clone())));
+        tasks.spawn(boxed(registry_logins::run(cluster.clone(), shutdown.clone())));
         tasks.spawn(boxed(problem_reporter::run(cluster.clone(), shutdown.clone())));
         tasks.spawn(boxed(master::notifications::run(cluster.clone(), shutdown.clone())));
         tasks.spawn(boxed(route_certificates::run(cluster.clone(), shutdown.clone())));

@@ -25,8 +25,3 @@ pub mod table_feed;
 pub mod transport;
 pub mod tree_store;
 pub mod volumes;
-
-#[doc(hidden)]
-pub use volumes as volume_transfers;
-#[doc(hidden)]
-pub use volumes::backups as scheduled_backups;

@@ -33,7 +33,7 @@ pub(crate) const MASTER_CONNECTIONS_MAX: usize = 256;
 pub(crate) const OPENING_CONNECTIONS_MAX: usize = 1024;
 
 /// The limit above, for one client address. Connections of admitted agents and masters do not count.
-pub const OPENING_CONNECTIONS_PER_ADDRESS_MAX: usize = 512;
+pub(crate) const OPENING_CONNECTIONS_PER_ADDRESS_MAX: usize = 512;
 
 /// Bytes of all frames that a master is receiving from agents, or whose reports wait for the replicated log, those below
 /// 4 KiB aside, of which an agent can have 8 KiB. Further frames wait, and the connection of one that takes longer than a

@@ -6,7 +6,9 @@
 use std::fs;
 use std::io::Read;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 pub use base::backup_file::EPOCH_MAX;
 use base::ids::KeyId;
@@ -174,7 +176,7 @@ pub fn recover(dir: &Path, name: &str, epoch_min: u32) -> Result<NewCluster, Rec
     let recovered = on_behalf_of_owner(dir, || {
         Ok(consensus::recover(dir, name, |last| first_term(last, epoch_min), machine)?)
     })?;
-    let (state, mut former_masters) = kept.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let (state, mut former_masters) = kept.lock().clone();
     if former_masters.is_empty() {
         former_masters = masters_before_restore(dir);
     }
@@ -247,15 +249,14 @@ impl RaftStateMachine for RecoveryMachine {
     fn apply(&mut self, index: u64, entry: &[u8]) -> Result<(), String> {
         let entry = CommandEntry::decode(entry).map_err(|error| error.to_string())?;
         self.state.apply(index, entry);
-        self.state.check_released_levels().map_err(|error| error.to_string())
+        Ok(())
     }
 
     fn after_apply(&mut self) {}
 
     fn freeze(&self) -> Box<dyn SnapshotSource> {
         let state = backup::recovered_state(self.state.clone(), &self.name);
-        *self.written.lock().unwrap_or_else(PoisonError::into_inner) =
-            (state.clone(), master_infos(&self.state));
+        *self.written.lock() = (state.clone(), master_infos(&self.state));
         Box::new(FrozenState(state))
     }
 
@@ -287,7 +288,13 @@ mod tests {
             let saved = open().into_state().unwrap();
             assert_eq!(state::broken_invariants(&saved), [""; 0]);
             let written: Vec<u8> = backup::write(open().header(), saved.snapshot()).flatten().collect();
-            assert!(written == file, "{release:?}: the release reads what this version writes for it");
+            assert!(
+                backup::BackupReader::open(&written[..]).unwrap().into_state().unwrap() == saved,
+                "{release:?}"
+            );
+            if saved.feature_level().is_supported() {
+                assert!(written == file, "{release:?}: the release reads what this version writes for it");
+            }
 
             let dir = tempfile::tempdir().unwrap();
             for file in fs::read_dir(release.join("master")).unwrap().map(Result::unwrap) {
@@ -303,7 +310,7 @@ mod tests {
                 written: Arc::clone(&written),
             };
             consensus::recover(dir.path(), "m1", |last| first_term(last, 0), machine).unwrap();
-            let replayed = backup::without_keys(&written.lock().unwrap().0);
+            let replayed = backup::without_keys(&written.lock().0);
             assert_eq!(replayed, backup::recovered_state(saved, "m1"), "{release:?}");
         }
     }

@@ -131,6 +131,10 @@ pub async fn serve(
             accepted = accept(&listener, &handshakes) => accepted,
         };
         let Some(accepted) = accepted else { continue };
+        // Whoever joins as a master controls the cluster.
+        if handlers.cluster.options.is_personal && system::local_peer::is_of_other_user(&accepted.stream) {
+            continue;
+        }
         let (handlers, stop) = (handlers.clone(), shutdown.clone());
         tracker.spawn(async move { dispatch(accepted, handlers, stop).await });
     }

@@ -169,6 +169,8 @@ pub enum Mutant {
     ForgetTraefik,
     /// The routes of an app are not derived again when its maintenance begins or ends.
     StaleMaintenance,
+    /// Agents are not told when an administrator closes a network or a port again.
+    StaleOpenings,
     /// A release records only the apps that its change names.
     PartialRelease,
     /// A release that is refused leaves its secrets and images behind.
@@ -237,6 +239,10 @@ pub enum Mutant {
     TrustDeploymentEnd,
     /// A failure is blamed on the first app of the change.
     BlameFirstApp,
+    /// A change has succeeded although its visitors' errors are still being judged, or have been found bad.
+    IgnoreVisitors,
+    /// A rollback goes to the release before, even if that has failed.
+    ReturnToFailed,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

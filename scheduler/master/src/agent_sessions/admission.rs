@@ -6,11 +6,7 @@
 use spec::app::check_role;
 use spec::app::devices::check_devices;
 use spec::limits::AGENT_ADDRESSES_MAX;
-use spec::wire::{
-    AgentInfo, Fence, FenceCheck, Hello, OutsideAccess, VERSION, VERSION_0_2, VERSION_0_3, VERSION_MIN,
-    check_attributes,
-};
-use state::feasibility::{OLD_PROTOCOL, RUNS_SINCE, speaks};
+use spec::wire::{AgentInfo, Fence, FenceCheck, Hello, VERSION, VERSION_MIN, check_attributes};
 use state::{FeatureLevel, State};
 use uuid::Uuid;
 
@@ -23,7 +19,7 @@ const PORT_RANGES_MAX: usize = 1024;
 
 /// Why an agent is not admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AdmissionError {
+pub(crate) enum AdmissionError {
     /// An operator has to resolve the problem. The agent gets this text, and stops if it was not accepted since it started.
     Refused(String),
     /// This master has been replaced as the leader and does not know it yet. The connection is closed, and
@@ -33,22 +29,18 @@ pub enum AdmissionError {
 
 /// Returns why an agent is not admitted to `cluster` by the leader with the fence `leader`, or `None` if it
 /// is. `raft_group` is the id of the leader's group of masters.
-pub fn admission_error(
+pub(crate) fn admission_error(
     hello: &Hello,
     cluster: Uuid,
     raft_group: Option<Uuid>,
     leader: Fence,
 ) -> Option<AdmissionError> {
-    if !(VERSION_MIN..=VERSION).contains(&hello.protocol) {
-        return refused(format!(
-            "the agent speaks protocol {}, this master {VERSION_MIN} to {VERSION}: upgrade the older of the two, \
-             masters first",
-            hello.protocol
-        ));
+    if hello.protocol < VERSION_MIN {
+        return refused(base::releases::too_old("this agent"));
     }
-    if (VERSION_0_2 + 1..VERSION_0_3).contains(&hello.protocol) {
+    if hello.protocol > VERSION {
         return refused(format!(
-            "the agent speaks protocol {} of a development build before 0.3.0: upgrade it to 0.3.0 or later, which keeps its tasks",
+            "the agent speaks protocol {}, this master {VERSION_MIN} to {VERSION}: upgrade the masters first",
             hello.protocol
         ));
     }
@@ -101,45 +93,20 @@ fn later_epoch_advice(obeyed: Fence) -> String {
     )
 }
 
-/// Adds the protocol of an agent to its version if the protocol is older than that of this master, unless the release is one
-/// before 0.3. Placement knows only the version, and an agent that is sent a message which it cannot read loses its session
-/// each time.
-pub fn add_older_protocol(hello: &mut Hello) {
-    let version = &hello.info.version;
-    if hello.protocol < VERSION && speaks(version, RUNS_SINCE) && !version.contains(OLD_PROTOCOL) {
-        hello.info.version.push_str(&format!("{OLD_PROTOCOL}{}", hello.protocol));
-    }
-}
-
-/// Removes from an agent's description what masters of `level` could not read in the log. If there was anything, returns the level
-/// at which the agent has to register again.
-pub fn limit_to_level(hello: &mut Hello, level: FeatureLevel) -> Option<FeatureLevel> {
-    if level.since_0_7() {
+/// Makes an agent's description what masters of `level` read in the log. If it loses something that matters, returns the level at
+/// which the agent has to register again.
+pub(crate) fn describe_for(hello: &mut Hello, level: FeatureLevel) -> Option<FeatureLevel> {
+    if level.reads_newest() {
+        hello.info.recorded_protocol = hello.protocol;
         return None;
     }
-    let latest = std::mem::take(&mut hello.info.outside.is_name_unknown).then_some(FeatureLevel::LEVEL_19);
-    if level.since_0_6() {
-        return latest;
-    }
-    let has_outside = std::mem::take(&mut hello.info.outside) != OutsideAccess::default();
-    let latest = has_outside.then_some(FeatureLevel::LEVEL_18).or(latest);
-    if level.since_0_5() {
-        return latest;
-    }
-    let has_architectures = !std::mem::take(&mut hello.info.architectures).is_empty();
-    let later = has_architectures.then_some(FeatureLevel::LEVEL_17).or(latest);
-    if level.since_0_3() {
-        return later;
-    }
-    let AgentInfo { fixed_ports, role, devices, key, .. } = &mut hello.info;
-    let is_limited = !fixed_ports.is_empty() || !role.is_empty() || !devices.is_empty() || key.is_some();
-    (*fixed_ports, *role, *devices, *key) = Default::default();
-    is_limited.then_some(FeatureLevel::LEVEL_15).or(later)
+    hello.info.recorded_protocol = 0;
+    hello.info.outside.source_ip.take().map(|_| FeatureLevel::NEWEST)
 }
 
 /// Returns why an agent may not use its id, if it has proved another key than the one that is known for this id; or why it is not
 /// accepted, if there are too many agents with its key already.
-pub fn key_error(hello: &Hello, state: &State) -> Option<String> {
+pub(crate) fn key_error(hello: &Hello, state: &State) -> Option<String> {
     let id = hello.agent_id.as_ref();
     let known = id.and_then(|id| state.agents.get(id)?.info.key);
     if let (Some(id), Some(known), Some(key)) = (id, known, hello.info.key)
@@ -195,7 +162,6 @@ fn ports_error(ports: &[(u16, u16)]) -> Option<String> {
 mod tests {
     use spec::app::devices::{Device, GPU};
     use state::Command;
-    use state::feasibility::{JOB_VOLUMES_SINCE, ROLES_SINCE};
     use state::testing::fixture;
 
     use super::*;
@@ -232,47 +198,8 @@ mod tests {
     fn an_agent_of_this_cluster_is_admitted() {
         assert_eq!(hello(|_| {}), None);
         assert_eq!(hello(|hello| hello.cluster_id = None), None);
-        for protocol in [VERSION_MIN, VERSION_0_2, VERSION_0_3] {
+        for protocol in [VERSION_MIN, VERSION] {
             assert_eq!(hello(|hello| hello.protocol = protocol), None);
-        }
-    }
-
-    #[test]
-    fn the_version_of_an_agent_says_which_tasks_it_can_run() {
-        for (protocol, version, expected) in [
-            (VERSION, "0.8.0", "0.8.0"),
-            (spec::wire::VERSION_0_7, "0.7.0", "0.7.0+protocol.12"),
-            (spec::wire::VERSION_0_6, "0.6.0", "0.6.0+protocol.11"),
-            (spec::wire::VERSION_0_5, "0.5.0", "0.5.0+protocol.10"),
-            (spec::wire::VERSION_0_4, "0.4.0", "0.4.0+protocol.9"),
-            (VERSION_0_3, "0.3.0", "0.3.0+protocol.8"),
-            (VERSION_0_2, "0.2.0", "0.2.0"),
-        ] {
-            let mut hello = hello_of(protocol, version);
-            for _ in 0..2 {
-                add_older_protocol(&mut hello);
-                assert_eq!(hello.info.version, expected);
-            }
-            for required in [RUNS_SINCE, ROLES_SINCE, JOB_VOLUMES_SINCE] {
-                assert_eq!(speaks(expected, required), protocol >= VERSION_0_3);
-            }
-        }
-    }
-
-    /// `speaks` cannot derive newer protocols from the release, so the leader has to add every one that is older than its own.
-    #[test]
-    fn placement_knows_which_protocol_an_agent_speaks() {
-        for spoken in VERSION_MIN..=VERSION {
-            let mut hello = hello_of(spoken, env!("CARGO_PKG_VERSION"));
-            add_older_protocol(&mut hello);
-            for required in VERSION_MIN..=VERSION {
-                let version = &hello.info.version;
-                assert_eq!(
-                    speaks(version, required),
-                    spoken >= required,
-                    "{version} and protocol {required}"
-                );
-            }
         }
     }
 
@@ -293,27 +220,14 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_older_masters_do_not_read_stay_out_of_the_log() {
-        for (level, ports, role, expected) in [
-            (FeatureLevel::STORED_APPS, 0, "", Some(FeatureLevel::LEVEL_15)),
-            (FeatureLevel::LEVEL_15, 1, "public", Some(FeatureLevel::LEVEL_17)),
-            (FeatureLevel::LEVEL_16, 1, "public", Some(FeatureLevel::LEVEL_17)),
-            (FeatureLevel::LEVEL_17, 1, "public", Some(FeatureLevel::LEVEL_18)),
-            (FeatureLevel::LEVEL_18, 1, "public", Some(FeatureLevel::LEVEL_19)),
-            (FeatureLevel::LEVEL_19, 1, "public", None),
-        ] {
-            let mut hello = hello_of(VERSION, "0.3.0");
-            (hello.info.fixed_ports, hello.info.role) = (vec![(80, 80)], "public".to_owned());
-            hello.info.devices = vec![gpu()];
-            hello.info.architectures = vec!["amd64".to_owned()];
-            (hello.info.outside.has_firewall, hello.info.outside.is_name_unknown) = (true, true);
-            let awaited = limit_to_level(&mut hello, level);
-            let info = hello.info;
-            assert_eq!((awaited, info.fixed_ports.len(), info.role.as_str()), (expected, ports, role));
-            assert_eq!(info.devices.len(), usize::from(level.since_0_3()));
-            assert_eq!(info.architectures.len(), usize::from(level.since_0_5()));
-            let command = Command::RegisterAgent { id: None, info };
-            assert!(command.feature_level() <= level);
+    fn fields_that_the_last_release_does_not_read_stay_out_of_the_log() {
+        let (oldest, newest) = (FeatureLevel::OLDEST, FeatureLevel::NEWEST);
+        for (level, awaited, recorded) in [(oldest, Some(newest), 0), (newest, None, VERSION_MIN)] {
+            let mut hello = hello_of(VERSION_MIN, "0.7.0");
+            hello.info.set_source([198, 51, 100, 7].into());
+            assert_eq!(describe_for(&mut hello, level), awaited);
+            assert_eq!((hello.info.recorded_protocol, hello.info.protocol()), (recorded, VERSION_MIN));
+            assert_eq!(Command::RegisterAgent { id: None, info: hello.info }.feature_level(), level);
         }
     }
 
@@ -375,11 +289,10 @@ mod tests {
     #[test]
     fn an_invalid_hello_is_refused_with_its_reason() {
         type HelloChange = fn(&mut Hello);
-        let cases: [(HelloChange, &str); 19] = [
-            (|hello| hello.protocol = 5, "upgrade it to 0.3.0"),
-            (|hello| hello.protocol = 7, "upgrade it to 0.3.0"),
+        let cases: [(HelloChange, &str); 18] = [
+            (|hello| hello.protocol = 4, "older than 0.7.0"),
+            (|hello| hello.protocol = VERSION_MIN - 1, "older than 0.7.0"),
             (|hello| hello.protocol = VERSION + 1, "upgrade"),
-            (|hello| hello.protocol = VERSION_MIN - 1, "upgrade"),
             (|hello| hello.cluster_id = Some(Uuid::from_u128(2)), "--data-dir"),
             (|hello| hello.info.hostname.clear(), "host name"),
             (|hello| hello.info.hostname = "x".repeat(256), "host name"),

@@ -56,7 +56,12 @@ fn empty(fence: Fence, complete: bool) -> Assignments {
 
 /// Returns the complete set of assignments of an agent, without the definitions of tasks in `reported`: the
 /// agent has those. Otherwise a new leader would send every definition to every agent.
-pub fn complete_set(state: &State, agent: &AgentId, term: u64, reported: &BTreeSet<TaskId>) -> Assignments {
+pub(crate) fn complete_set(
+    state: &State,
+    agent: &AgentId,
+    term: u64,
+    reported: &BTreeSet<TaskId>,
+) -> Assignments {
     let mut assignments = empty(Fence { term, index: state.index }, true);
     let skipped = usize::from(mutants::is_enabled(Mutant::LeaveOut));
     for task in state.tasks_on(agent).filter(|task| !task.waits_to_start).skip(skipped) {
@@ -72,13 +77,9 @@ pub fn complete_set(state: &State, agent: &AgentId, term: u64, reported: &BTreeS
     assignments
 }
 
-/// First protocol version in which agents request definitions that they lack.
-const DEFINITIONS_SINCE: u16 = 3;
-
 /// Returns the tasks in an agent's hello whose definitions may be left out.
 pub fn reported_tasks(hello: &Hello) -> BTreeSet<TaskId> {
-    let known = hello.tasks.iter().filter(|_| hello.protocol >= DEFINITIONS_SINCE);
-    known.map(|report| report.task.clone()).collect()
+    hello.tasks.iter().map(|report| report.task.clone()).collect()
 }
 
 /// Returns the definitions that an agent has requested. `last` is the fence of the last message to it, not
@@ -90,24 +91,6 @@ pub fn definitions(state: &State, agent: &AgentId, last: Fence, tasks: &[TaskId]
     let own = known.filter(|task| task.agent == *agent && task.keeps_running());
     own.for_each(|task| run_task(&mut assignments, task));
     assignments
-}
-
-/// Leaves out best-effort tasks and those with several containers, trees or a framework, for an agent of a release before them. None is placed on
-/// such an agent, but an agent may go back to an earlier release.
-pub(super) fn without_composites(mut assignments: Assignments) -> Assignments {
-    let is_composite = |app: &JsonApp| {
-        app.0.template().is_composite()
-            || app.0.best_effort
-            || app.0.has_framework()
-            || app.0.template().has_trees()
-    };
-    if !assignments.apps.iter().any(is_composite) {
-        return assignments;
-    }
-    let (apps, mut to_run) = (std::mem::take(&mut assignments.apps), std::mem::take(&mut assignments.to_run));
-    to_run.retain(|task| !apps.get(task.app_index as usize).is_some_and(is_composite));
-    let Assignments { apps, to_run, .. } = with_apps(assignments.fence, &apps, to_run);
-    Assignments { apps, to_run, ..assignments }
 }
 
 /// Sets [`RunTask::has_data`] of the tasks whose persistent volumes have to exist already, and names the copy that a move or a
@@ -419,19 +402,6 @@ mod tests {
         expected.sort_by_key(|(task, ..)| (*task).clone());
         assert_eq!(actual, expected);
         assert_eq!(parts.iter().flat_map(|part| part.to_kill.clone()).collect::<Vec<_>>(), all.to_kill);
-    }
-
-    #[test]
-    fn an_older_agent_gets_all_tasks_but_those_of_pods() {
-        let (mut state, tasks) = two_agents();
-        let pod = App { pod: Some(Box::default()), ..fixture::app("/pod", json!({})) };
-        let (pod, b) = (fixture::add_app(&mut state, pod), AgentId::new("b"));
-        fixture::add_task(&mut state, &pod, &b, &[31_001]);
-        let all = complete_set(&state, &b, 3, &BTreeSet::new());
-        assert_eq!((all.apps.len(), all.to_run.len()), (2, 2));
-        let Assignments { complete, apps, to_run, .. } = without_composites(all);
-        assert_eq!((complete, apps.len(), apps[0].0.id.as_str()), (true, 1, "/web"));
-        assert_eq!(to_run.iter().map(|it| (&it.task, it.app_index)).collect::<Vec<_>>(), [(&tasks[3], 0)]);
     }
 
     #[test]

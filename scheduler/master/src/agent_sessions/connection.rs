@@ -4,12 +4,13 @@
 use std::future::pending;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use base::ids::KeyId;
 use futures_util::future::BoxFuture;
 use identity::NodeStream;
+use parking_lot::{Mutex, MutexGuard};
 use spec::wire::{AgentMessage, StreamError};
 use state::Outcome;
 use tokio::sync::Notify;
@@ -102,7 +103,7 @@ async fn serve(
     // With one key thousands of agents could send large messages, from many addresses. The budget counts a key as if it were an
     // address.
     let client = key.map_or(peer.ip(), |key| IpAddr::from(key.0));
-    let (mut reader, mut writer) = wire::open(stream, client, server.frame_budget.clone())?;
+    let (mut reader, writer) = wire::open(stream, client, server.frame_budget.clone())?;
     let first = timeout(HANDSHAKE_TIMEOUT, permit.read(reader.read())).await;
     let mut first = match first.map_err(|_| ConnectionError::HandshakeTimeout)?? {
         Some(AgentFrame::Message(first)) => first,
@@ -114,12 +115,12 @@ async fn serve(
     }
     let (mut is_new, mut known_id, mut as_copy) = (false, None, None);
     if let AgentMessage::Hello(hello) = &mut first {
-        wire::set_protocol(hello.protocol, &mut reader, &mut writer);
         // Only its certificate says which key an agent has.
         hello.info.key = key;
+        hello.info.set_source(peer.ip());
         is_new = hello.agent_id.is_none();
         if is_new {
-            hello.agent_id = server.registry.take_unconfirmed(&hello.info);
+            hello.agent_id = server.registry.take_unconfirmed(hello);
         }
         known_id = hello.agent_id.clone();
         as_copy = Some(Box::new(copies::describe(hello, peer.ip())));
@@ -175,7 +176,7 @@ fn with_view<T>(cluster: &MasterContext, read: impl FnOnce(&MasterView<'_>) -> T
 
 impl Connection {
     fn session(&self) -> MutexGuard<'_, AgentSession> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+        self.session.lock()
     }
 
     /// Whether a further connection with this key is of the same agent. While a cluster turns on TLS, a session may have none.

@@ -30,7 +30,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use base::cold::ColdCollect;
 use base::ids::AgentId;
 use base::time::Timestamp;
 use futures_util::future::join_all;
@@ -317,8 +316,7 @@ impl FailureDetector {
         };
         let disconnected = self.disconnected_since.keys().filter(|agent| is_disconnected(agent));
         let others = self.silent_since.keys().chain(self.reported.keys()).chain(sessions.refusals.keys());
-        let agents: BTreeSet<&AgentId> =
-            disconnected.chain(others).chain(sessions.copies.keys()).cold_collect();
+        let agents: BTreeSet<&AgentId> = disconnected.chain(others).chain(sessions.copies.keys()).collect();
         let condition = |agent: &AgentId| AgentCondition {
             silent_since: self.silent_since.get(agent).copied(),
             is_disconnected: is_disconnected(agent),
@@ -339,9 +337,6 @@ impl FailureDetector {
         now: Duration,
         allowance: usize,
     ) -> (Vec<AgentId>, Vec<AgentId>) {
-        if !state.feature_level().since_0_3() {
-            return (Vec::new(), Vec::new());
-        }
         self.withdrawn.expire(now);
         let has_names = |agent: &AgentId| {
             state.agents.get(agent).is_some_and(|agent| !agent.names_withdrawn && !agent.tasks.is_empty())

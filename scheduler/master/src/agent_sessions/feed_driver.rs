@@ -2,10 +2,11 @@
 //! subscribed, it does nothing.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::ids::AgentId;
+use parking_lot::Mutex;
 use system::tasks::spawn_blocking;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -39,7 +40,7 @@ pub(super) struct FeedReports {
 
 impl FeedReports {
     pub(super) fn on_report(&self, agent: &AgentId) {
-        self.reported.lock().unwrap_or_else(PoisonError::into_inner).insert(agent.clone());
+        self.reported.lock().insert(agent.clone());
         self.wake.notify_one();
     }
 }
@@ -67,8 +68,7 @@ struct Sessions {
 
 impl Sessions {
     fn refresh(&mut self, server: &AgentServer) {
-        let mut agents =
-            std::mem::take(&mut *server.feed_reports.reported.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut agents = std::mem::take(&mut *server.feed_reports.reported.lock());
         for ((agent, subscriber), connection) in self.subscribers.iter().zip(&self.connections) {
             agents.extend(
                 (subscriber.has_message() || connection.closed.is_cancelled()).then(|| agent.clone()),

@@ -13,7 +13,6 @@
 //!    it renews nothing until it has had that time ([`LeaseRenewal`]).
 //! 4. A task that the agent has not confirmed would start when the agent is back, with a new lease. So it is killed first, and
 //!    expires only when that is in the state.
-//! 5. Agents of 0.3 do not count as in 1. Their tasks wait until the agent is declared lost, and have a wider margin.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -22,8 +21,7 @@ use std::time::{Duration, Instant};
 
 use base::ids::{AgentId, TaskId};
 use spec::app::UnreachableStrategy;
-use spec::wire::{LEADER_OVERLAP_MILLIS, MasterMessage, RENEWALS_SINCE};
-use state::feasibility::speaks;
+use spec::wire::{LEADER_OVERLAP_MILLIS, MasterMessage};
 use state::{Agent, Command, KillReason, State};
 
 /// Time between two ticks of a session from which on the master may have been suspended.
@@ -101,9 +99,7 @@ impl LeaseExpiry {
         now: Duration,
     ) -> Vec<(AgentId, Command)> {
         let mut commands = Vec::new();
-        if !state.feature_level().since_0_4() {
-            return commands;
-        }
+
         let earliest = began + Duration::from_millis(LEADER_OVERLAP_MILLIS);
         for id in disconnected.filter(|id| !self.0.contains_key(*id)).chain(self.0.keys()) {
             let silence = now.saturating_sub(self.0.get(id).map_or(earliest, |at| earliest.max(*at)));
@@ -117,9 +113,6 @@ impl LeaseExpiry {
 
 /// Returns what has to be done about the tasks on an agent that has not been heard for this time.
 fn next_command(state: &State, agent: &Agent, silence: Duration) -> Option<Command> {
-    if !speaks(&agent.info.version, RENEWALS_SINCE) {
-        return None;
-    }
     let (mut unconfirmed, mut ended) = (Vec::<TaskId>::new(), Vec::new());
     let is_hasty = mutants::is_enabled(mutants::Mutant::ShortLease);
     for task in
@@ -190,13 +183,6 @@ mod tests {
         test.run(kill);
         assert!(!test.task(&task).keeps_running());
         assert_eq!(commands(&test, &agent, None, 200_000), [Command::ExpireLeases { tasks: vec![task] }]);
-    }
-
-    #[test]
-    fn tasks_on_agents_of_0_3_do_not_expire() {
-        let (mut test, agent, task) = placed("0.3.0");
-        test.report_state(&task, TaskState::Running);
-        assert_eq!(commands(&test, &agent, None, 900_000), []);
     }
 
     #[test]

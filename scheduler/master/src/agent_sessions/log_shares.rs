@@ -2,9 +2,10 @@
 //! stolen key thousands of agents could report at the same time.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base::ids::KeyId;
+use parking_lot::Mutex;
 use state::{Command, Outcome};
 use tokio::sync::Semaphore;
 
@@ -43,7 +44,7 @@ impl LogShares {
     }
 
     fn share(&self, key: KeyId) -> Arc<Semaphore> {
-        let mut shares = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shares = self.0.lock();
         // Some of so many keys are no longer in use.
         if shares.len() > AGENT_CONNECTIONS_MAX {
             shares.retain(|_, share| Arc::strong_count(share) > 1);

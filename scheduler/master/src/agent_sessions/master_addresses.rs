@@ -7,14 +7,6 @@ use state::{MasterInfo, State};
 
 use crate::context::Leadership;
 
-/// First protocol version with messages about masters.
-const MASTERS_SINCE: u16 = 2;
-
-/// Returns whether agents of this protocol version understand messages about masters.
-pub fn is_supported(protocol: u16) -> bool {
-    protocol >= MASTERS_SINCE
-}
-
 /// Returns the addresses of all masters; `None` until the state has them.
 pub fn masters_message(state: &State) -> Option<MasterMessage> {
     let known = || state.masters.values().take(MASTERS_MAX);
@@ -24,7 +16,7 @@ pub fn masters_message(state: &State) -> Option<MasterMessage> {
 }
 
 /// Returns the DNS addresses of all masters, or only `own` if the state has none.
-pub fn dns_addresses(state: &State, own: SocketAddr) -> Vec<SocketAddr> {
+pub(crate) fn dns_addresses(state: &State, own: SocketAddr) -> Vec<SocketAddr> {
     match masters_message(state) {
         Some(MasterMessage::Masters { dns, .. }) => dns,
         _ => vec![own],
@@ -32,7 +24,7 @@ pub fn dns_addresses(state: &State, own: SocketAddr) -> Vec<SocketAddr> {
 }
 
 /// Returns the message that redirects an agent to the leader, as far as this master, which `own` describes, knows it.
-pub fn redirect_message(state: &State, leadership: &Leadership, own: &MasterInfo) -> MasterMessage {
+pub(crate) fn redirect_message(state: &State, leadership: &Leadership, own: &MasterInfo) -> MasterMessage {
     let leader = leadership.leader_info(state, own).map(|leader| leader.rpc);
     MasterMessage::NotLeader { leader, term: leadership.term }
 }

@@ -99,7 +99,7 @@ impl AgentServer {
     }
 
     /// Like [`Self::serve_connection`], for a tunnel.
-    pub async fn serve_tunnel(
+    pub(crate) async fn serve_tunnel(
         &self,
         stream: NodeStream,
         peer: SocketAddr,

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use base::ids::{AgentId, KeyId};
-use spec::wire::{AgentInfo, StreamError};
+use parking_lot::{Mutex, MutexGuard};
+use spec::wire::StreamError;
 use state::agent_condition::AgentCopy;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
@@ -59,7 +60,7 @@ impl SessionRegistry {
     }
 
     fn lock(&self) -> MutexGuard<'_, Sessions> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock()
     }
 
     /// Adds a connection, which is removed when the returned registration is dropped.
@@ -110,10 +111,12 @@ impl SessionRegistry {
 
     /// Returns the id of an agent that connects without its id, if it has just registered: it was killed before it had saved the
     /// id. The agent is recognised by its description. Otherwise it would be listed twice until a person removes the first entry.
-    pub(super) fn take_unconfirmed(&self, info: &AgentInfo) -> Option<AgentId> {
+    pub(super) fn take_unconfirmed(&self, hello: &spec::wire::Hello) -> Option<AgentId> {
         let (state, term) = (self.cluster.state(), self.cluster.current_leadership().term);
+        let mut recorded = hello.clone();
+        super::admission::describe_for(&mut recorded, state.feature_level());
         let is_same = |(of_term, agent): &(u64, AgentId)| {
-            *of_term == term && state.agents.get(agent).is_some_and(|agent| *agent.info == *info)
+            *of_term == term && state.agents.get(agent).is_some_and(|agent| *agent.info == recorded.info)
         };
         let mut sessions = self.lock();
         let at = sessions.unconfirmed.iter().position(is_same)?;
@@ -246,7 +249,7 @@ impl Drop for Registration<'_> {
         let mut sessions = self.registry.lock();
         let Some(connection) = sessions.by_number.remove(&self.number) else { return };
         let (agent, heard_at) =
-            connection.update(|session| (session.agent().cloned(), session.renewed_until(Instant::now())));
+            connection.update(|session| (session.agent().cloned(), session.renewed_until()));
         if let Some(agent) = &agent {
             let latest = sessions.ended.entry(agent.clone()).or_insert(heard_at);
             *latest = heard_at.max(*latest);

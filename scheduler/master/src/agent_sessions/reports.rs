@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, TaskId};
 use spec::limits::HEALTH_CHECKS_MAX;
 use spec::task::image::ImageHealth;
@@ -26,7 +25,7 @@ const READINESS_CHECKS_MAX: usize = 2;
 const CONDITION_BYTES_MAX: usize = 512;
 
 /// Converts new reports to commands. Those of a session are [`bounded`].
-pub fn to_commands(agent: &AgentId, reports: Vec<TaskReport>) -> Vec<Command> {
+pub(crate) fn to_commands(agent: &AgentId, reports: Vec<TaskReport>) -> Vec<Command> {
     let command = |reports| Command::Report { agent: agent.clone(), complete: false, reports };
     split_reports(reports).into_iter().map(command).collect()
 }
@@ -34,8 +33,8 @@ pub fn to_commands(agent: &AgentId, reports: Vec<TaskReport>) -> Vec<Command> {
 /// Converts the reports in an agent's hello to commands, without those that the state has already. After a
 /// change of leader hardly any are left, however many tasks there are. `state` must contain everything
 /// acknowledged before. Another command takes back the tasks that the agent has not received and may not have any more.
-pub fn opening_commands(state: &State, agent: &AgentId, reports: Vec<TaskReport>) -> Vec<Command> {
-    let named: BTreeSet<&TaskId> = reports.iter().map(|report| &report.task).cold_collect();
+pub(crate) fn opening_commands(state: &State, agent: &AgentId, reports: Vec<TaskReport>) -> Vec<Command> {
+    let named: BTreeSet<&TaskId> = reports.iter().map(|report| &report.task).collect();
     // Nearly all tasks are named, and searching each among a million takes long.
     let ids = state.agents.get(agent).into_iter().flat_map(|agent| &agent.tasks);
     let unnamed: Vec<&Arc<Task>> =
@@ -66,8 +65,8 @@ fn misplaced_tasks(state: &State, agent: &AgentId, unnamed: &[&Arc<Task>]) -> Ve
             && state.claim_of(task).is_none_or(|claim| !claim.has_data)
             && state.requirements_of(&task.app).unmet(view, &counts).next().is_some()
     };
-    let may_take_back = state.feature_level().since_0_3();
-    let misplaced = unnamed.iter().copied().filter(|task| may_take_back && is_misplaced(task));
+
+    let misplaced = unnamed.iter().copied().filter(is_misplaced);
     misplaced.map(|task| task.id.clone()).collect()
 }
 
@@ -163,9 +162,10 @@ pub(super) fn truncated_refusal(reason: &str) -> String {
 
 /// Bounds the texts in the conditions of a machine.
 pub(super) fn truncated_conditions(mut conditions: MachineConditions) -> MachineConditions {
-    let MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, .. } =
+    let MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, firewall, .. } =
         &mut conditions;
-    for text in [docker, disk, memory, dns, limits, processes, network, logs].into_iter().flatten() {
+    for text in [docker, disk, memory, dns, limits, processes, network, logs, firewall].into_iter().flatten()
+    {
         truncate_text(text, CONDITION_BYTES_MAX);
     }
     conditions.busy_ports = conditions.busy_ports.iter().copied().take(u16::MAX.into()).collect();

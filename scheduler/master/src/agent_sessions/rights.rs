@@ -40,7 +40,7 @@ pub fn add(state: &State, assignments: &mut Assignments) -> bool {
 }
 
 /// Returns what tasks of an app may do by its policy, if anything is forbidden; no secrets.
-pub fn policy_rights(state: &State, app: &AppId) -> Option<Box<TaskRights>> {
+pub(crate) fn policy_rights(state: &State, app: &AppId) -> Option<Box<TaskRights>> {
     let rights = TaskRights { policy: state.policy_of(app), ..TaskRights::default() };
     (rights != TaskRights::default()).then(|| Box::new(rights))
 }

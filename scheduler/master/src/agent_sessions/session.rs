@@ -20,8 +20,7 @@ use mutants::Mutant;
 use spec::task::volumes::VolumeKey;
 use spec::wire::{
     AGENT_HEARTBEAT_MILLIS, AgentMessage, Assignments, Fence, Hello, LEADER_HEARTBEAT_MILLIS,
-    MachineConditions, MasterMessage, RENEWALS_SINCE, SESSION_TIMEOUT_MILLIS, TaskReport, VERSION_0_3,
-    VERSION_0_7, Welcome,
+    MachineConditions, MasterMessage, SESSION_TIMEOUT_MILLIS, TaskReport, VERSION_MIN, Welcome,
 };
 use state::{Command, FeatureLevel, MasterInfo, Outcome, Presence, RefusalReason, State};
 use uuid::Uuid;
@@ -303,10 +302,10 @@ impl AgentSession {
         self.owes_reply = true;
     }
 
-    /// Ends the session and redirects the agent to the leader, if its protocol version allows it.
+    /// Ends the session and redirects the agent to the leader.
     fn redirect(&mut self, reason: SessionEnd, master: &MasterView<'_>) {
         let redirect = master_addresses::redirect_message(master.state, master.leadership, master.own);
-        self.close(reason, master_addresses::is_supported(self.protocol).then_some(redirect));
+        self.close(reason, Some(redirect));
     }
 
     /// Ends the session and sends the agent the reason.
@@ -352,11 +351,6 @@ impl AgentSession {
         self.term
     }
 
-    /// Returns the protocol version that the agent speaks.
-    pub fn protocol(&self) -> u16 {
-        self.protocol
-    }
-
     /// Handles the result of [`SessionRequest::AwaitEarlierSession`]. An error is the reason why the earlier
     /// session continues.
     pub fn on_earlier_session(&mut self, result: Result<(), SessionEnd>) {
@@ -364,7 +358,7 @@ impl AgentSession {
             _ if self.ended().is_some() => {}
             Ok(()) => self.request = Some(SessionRequest::ConfirmLeadership),
             Err(SessionEnd::IdInUse(reason)) => {
-                let last = if self.protocol > VERSION_0_7 {
+                let last = if self.protocol > VERSION_MIN {
                     MasterMessage::IdInUse { reason: reason.clone() }
                 } else {
                     MasterMessage::Refused { reason: reason.clone() }
@@ -414,8 +408,8 @@ impl AgentSession {
     fn register(&mut self, master: &MasterView<'_>) {
         let SessionStage::Admitting(hello) = &mut self.stage else { return };
         let level = master.state.feature_level();
-        admission::add_older_protocol(hello);
-        self.awaited_level = admission::limit_to_level(hello, level);
+
+        self.awaited_level = admission::describe_for(hello, level);
         let known = hello.agent_id.as_ref().and_then(|id| master.state.agents.get(id));
         // While a cluster is changed over to TLS, an agent may reach a master that has no keys yet.
         hello.info.key = hello.info.key.or(known.and_then(|agent| agent.info.key));
@@ -515,7 +509,7 @@ impl AgentSession {
     }
 
     /// Records that the agent has sent something.
-    pub fn on_received(&mut self, now: Instant) {
+    pub(crate) fn on_received(&mut self, now: Instant) {
         (self.last_received, self.has_received) = (now, true);
     }
 
@@ -581,7 +575,7 @@ impl AgentSession {
     /// Counts the size of a message, before it is handled, together with those that were read while reports waited for the log.
     /// If they have more than 4 KiB, no other message is read until all reports are applied. As long as none is read, a large
     /// message counts for the limit on the memory of messages of all agents.
-    pub fn count_message(&mut self, bytes: usize) {
+    pub(crate) fn count_message(&mut self, bytes: usize) {
         let earlier = if self.commands.is_empty() { 0 } else { self.message_bytes };
         self.message_bytes = earlier + bytes;
     }
@@ -600,9 +594,9 @@ impl AgentSession {
         (self.is_reading() && silence >= SILENT_AFTER).then_some(silence)
     }
 
-    /// Returns the latest time from which the agent may count its leases, if this session ends at `now`.
-    pub fn renewed_until(&self, now: Instant) -> Instant {
-        if self.protocol >= RENEWALS_SINCE { self.last_received } else { now }
+    /// Returns the latest time from which the agent may count its leases.
+    pub fn renewed_until(&self) -> Instant {
+        self.last_received
     }
 
     /// Returns what the agent has found wrong with its machine, if anything.
@@ -618,7 +612,8 @@ impl AgentSession {
     /// Returns the agent's part in the feed of tables.
     pub(super) fn subscriber(&mut self) -> &mut Subscriber {
         let subscriber = self.subscriber.get_or_insert_default();
-        subscriber.takes_differences = self.protocol > spec::wire::VERSION_0_4;
+
+        subscriber.has_firewall = self.protocol > VERSION_MIN;
         subscriber
     }
 
@@ -644,9 +639,7 @@ impl AgentSession {
         if self.has_awaited_level(level) {
             return self.end(SessionEnd::LevelRaised);
         }
-        if master_addresses::is_supported(self.protocol) {
-            self.masters = Some(Box::new(masters.clone()));
-        }
+        self.masters = Some(Box::new(masters.clone()));
     }
 
     /// Whether the agent has to register again at this feature level.
@@ -756,20 +749,12 @@ impl AgentSession {
                 message.or_else(|| self.subscriber.as_mut()?.next_message())?
             }
         };
-        let mut assignments = match message {
-            MasterMessage::Assignments(all) if self.protocol <= VERSION_0_3 => {
-                assignments::without_composites(all)
-            }
-            MasterMessage::Assignments(assignments) => assignments,
-            other => return Some(other),
-        };
+        let MasterMessage::Assignments(mut assignments) = message else { return Some(message) };
         // A task that the state lacks would start without its policy, its secrets and the copies of its volumes.
         assignments.to_run.retain(|assignment| state.tasks.contains_key(&assignment.task));
         assignments::mark_tasks_with_data(state, &mut assignments);
         assignments::add_pinned_images(state, &mut assignments);
-        if self.protocol > VERSION_0_3 {
-            gang_peers::add(state, &mut assignments);
-        }
+        gang_peers::add(state, &mut assignments);
         while !rights::add(state, &mut assignments) {
             let mut parts = assignments::split(assignments).into_iter();
             assignments = parts.next()?;
@@ -781,7 +766,7 @@ impl AgentSession {
     /// Returns the persistent volumes that the agent has to delete. They take the place of heartbeats, so that the
     /// agent is asked until it answers.
     fn next_removal(&self, state: &State) -> Option<MasterMessage> {
-        let agent = self.agent.as_ref().filter(|_| self.is_established() && self.protocol >= VERSION_0_3)?;
+        let agent = self.agent.as_ref().filter(|_| self.is_established())?;
         let volumes = state.released_volumes.get(agent)?.iter().take(VOLUMES_MAX);
         Some(MasterMessage::RemoveVolumes(volumes.cloned().collect()))
     }

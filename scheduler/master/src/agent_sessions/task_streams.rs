@@ -3,14 +3,17 @@
 //! and the messages of an exec client to the agent. A slow reader only delays its own stream, because the other side sends
 //! at most one window ahead. These windows are large for so many streams, so what waits in them for a client is counted.
 //! `api::client_limits` has the limits for that, and for the number of streams.
+//!
+//! Each log chunk carries a position that only the agent interprets, so a client can resume through another master. A forwarded
+//! connection is an exec session whose socket the agent opens in the task's network namespace (`agent_loop/forward.rs`). Over
+//! SSH, the client runs ordinary TLS through `ssh -W` (`transport/ssh.rs`), so masters know nothing of SSH.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use identity::NodeStream;
-use spec::wire::{
-    INPUT_WINDOW, MasterMessage, OpenExec, OpenLog, PrePull, STREAM_WINDOW, StreamError, VERSION_0_3,
-};
+use parking_lot::{Mutex, MutexGuard};
+use spec::wire::{INPUT_WINDOW, MasterMessage, OpenExec, OpenLog, PrePull, STREAM_WINDOW, StreamError};
 use system::connection_limits::{ConnectionSlot, UnreadBytes};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use transfer::limits::SMALL_BODY_BYTES_MAX;
@@ -93,17 +96,8 @@ impl WaitingPart {
 
 /// Requests a stream from the agent of a session, and starts to send the parts to the client.
 pub(super) fn open(connection: Arc<Connection>, request: TaskStreamRequest) {
-    let TaskStreamRequest { agent, source, parts: reader, unread, answer } = request;
-    let needed = match &source {
-        StreamSource::Log(request) => request.version(),
-        StreamSource::Exec(request, _) => request.version(),
-        StreamSource::Usage(_) | StreamSource::PrePull(_) => VERSION_0_3,
-        StreamSource::Tunnel(_) => transfer::tunnel::PROTOCOL_MIN,
-    };
-    if connection.update(|session| session.protocol()) < needed {
-        let reason = format!("agent {agent} is of an older release that cannot do this: upgrade it");
-        return drop(answer.send(Err(StreamError::Outdated(reason))));
-    }
+    let TaskStreamRequest { source, parts: reader, unread, answer, .. } = request;
+
     // One more than the window, for an error as the last part.
     let (sender, parts) = mpsc::channel(STREAM_WINDOW as usize + 1);
     let input_window = Arc::new(Semaphore::new(INPUT_WINDOW as usize));
@@ -138,7 +132,7 @@ pub(super) fn open(connection: Arc<Connection>, request: TaskStreamRequest) {
 
 impl TaskStreams {
     fn lock(&self) -> MutexGuard<'_, OpenStreams> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds a stream and returns its number; `None` if the session has ended.

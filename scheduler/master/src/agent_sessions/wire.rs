@@ -10,9 +10,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use diagnosis::measured::usage::{UsageReport, UsageUpdate};
 use identity::NodeStream;
 use identity::stream::{ReadHalf, WriteHalf};
-use spec::wire::{
-    AgentMessage, Assignments, FRAME_BYTES_MAX, MasterMessage, SESSION_TIMEOUT_MILLIS, VERSION,
-};
+use spec::wire::{AgentMessage, Assignments, FRAME_BYTES_MAX, MasterMessage, SESSION_TIMEOUT_MILLIS};
 use tokio::time::{Instant, timeout_at};
 
 use super::assignments;
@@ -31,13 +29,6 @@ const BUFFER_BYTES: usize = 8 * 1024;
 /// The reading half of a connection.
 pub(super) struct AgentReader {
     frames: LimitedFrameReader<ReadHalf>,
-    /// Protocol version that the agent speaks.
-    protocol: u16,
-}
-
-/// Sets the protocol version of both halves, once the agent has sent its own.
-pub(super) fn set_protocol(protocol: u16, reader: &mut AgentReader, writer: &mut AgentWriter) {
-    (reader.protocol, writer.protocol) = (protocol, protocol);
 }
 
 /// The writing half of a connection, with the messages to send.
@@ -46,8 +37,6 @@ pub(super) struct AgentWriter {
     buffer: BytesMut,
     /// Time of the first message in the buffer.
     since: Instant,
-    /// Protocol version that the agent speaks.
-    protocol: u16,
 }
 
 /// Splits a connection, whose magic bytes have been read, into a reader and a writer. Messages count for `address`.
@@ -58,9 +47,9 @@ pub(super) fn open(
 ) -> io::Result<(AgentReader, AgentWriter)> {
     stream.tcp().set_nodelay(true)?;
     let (reader, stream) = stream.into_split();
-    let writer = AgentWriter { stream, buffer: BytesMut::new(), since: Instant::now(), protocol: VERSION };
+    let writer = AgentWriter { stream, buffer: BytesMut::new(), since: Instant::now() };
     let frames = LimitedFrameReader::new(reader, address, budget, IDLE_BYTES, FRAME_BYTES_MAX);
-    Ok((AgentReader { frames, protocol: VERSION }, writer))
+    Ok((AgentReader { frames }, writer))
 }
 
 /// A message from an agent.
@@ -78,8 +67,8 @@ const USAGE_NUMBER: u32 = 2;
 const USAGE_CHANGES_NUMBER: u32 = 8;
 
 impl AgentFrame {
-    /// Decodes a message of an agent that speaks the version `protocol`.
-    pub fn decode(frame: &[u8], protocol: u16) -> Result<Self, postcard::Error> {
+    /// Decodes a message.
+    pub fn decode(frame: &[u8]) -> Result<Self, postcard::Error> {
         match postcard::take_from_bytes(frame)? {
             (USAGE_NUMBER, usage) => {
                 UsageReport::read(usage).map(|report| Self::Usage(UsageUpdate::Full(report)))
@@ -87,7 +76,7 @@ impl AgentFrame {
             (USAGE_CHANGES_NUMBER, usage) => {
                 UsageReport::read(usage).map(|report| Self::Usage(UsageUpdate::Changes(report)))
             }
-            _ => AgentMessage::decode(frame, protocol).map(Self::Message),
+            _ => AgentMessage::decode(frame).map(Self::Message),
         }
     }
 }
@@ -106,7 +95,7 @@ impl AgentReader {
     /// Reads the next message; `None` when the agent has closed the connection.
     pub(super) async fn read(&mut self) -> io::Result<Option<AgentFrame>> {
         let Some(frame) = self.frames.next().await? else { return Ok(None) };
-        let message = AgentFrame::decode(&frame, self.protocol).map(Some).map_err(|error| {
+        let message = AgentFrame::decode(&frame).map(Some).map_err(|error| {
             io::Error::new(io::ErrorKind::InvalidData, format!("unreadable message: {error}"))
         });
         self.frames.shrink_buffer(IDLE_BYTES);
@@ -128,7 +117,7 @@ impl AgentWriter {
     /// Adds a message to the buffer. Assignments that are too large for one message are split into several.
     pub(super) fn put(&mut self, message: MasterMessage) -> io::Result<()> {
         let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
-        let frame = message.encode(self.protocol).map_err(|error| invalid(error.to_string()))?;
+        let frame = message.encode().map_err(|error| invalid(error.to_string()))?;
         match message {
             MasterMessage::Assignments(large) if frame.len() > FRAME_BYTES_MAX && is_divisible(&large) => {
                 let mut parts = assignments::split(large).into_iter().map(MasterMessage::Assignments);
@@ -211,8 +200,7 @@ mod tests {
     fn usage_messages_are_decoded_apart_from_others() {
         let machine = ResourceUsage { cpus_milli: 7, mem_bytes: 8 };
         let usage = Usage { machine, ..Usage::default() };
-        let decode =
-            |message: &AgentMessage| AgentFrame::decode(&message.encode(VERSION).unwrap(), VERSION).unwrap();
+        let decode = |message: &AgentMessage| AgentFrame::decode(&message.encode().unwrap()).unwrap();
         let report = UsageReport::from(&usage);
         assert_eq!(
             decode(&AgentMessage::Usage(usage.clone())),
@@ -226,9 +214,6 @@ mod tests {
         {
             assert_eq!(decode(&message), AgentFrame::Message(message));
         }
-        assert!(
-            AgentFrame::decode(&[], VERSION).is_err()
-                && AgentFrame::decode(&[USAGE_NUMBER as u8], VERSION).is_err()
-        );
+        assert!(AgentFrame::decode(&[]).is_err() && AgentFrame::decode(&[USAGE_NUMBER as u8]).is_err());
     }
 }

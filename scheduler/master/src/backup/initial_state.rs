@@ -52,7 +52,7 @@ pub fn restored_state(mut state: State) -> State {
 
 /// Returns the state of a cluster that continues with only one of its masters, `name`. Its log continues
 /// where it ended.
-pub fn recovered_state(mut state: State, name: &str) -> State {
+pub(crate) fn recovered_state(mut state: State, name: &str) -> State {
     skip_run_numbers(&mut state);
     state.next_agent = state.next_agent.saturating_add(AGENTS_SKIPPED);
     state.doubt_last_entries();

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use state::{CHUNK_BYTES_MAX, SnapshotError, State};
 use uuid::Uuid;
 
-pub use initial_state::{recovered_state, restored_state, without_keys};
+pub(crate) use initial_state::recovered_state;
+pub use initial_state::{restored_state, without_keys};
 pub use reader::BackupReader;
 
 const _: () = assert!(RECORD_BYTES_MAX == 4 * CHUNK_BYTES_MAX);

@@ -8,5 +8,6 @@ mod service;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use service::answer_request;
 pub use service::{CreateError, create_authority, create_token, rotate_authority};
-pub use service::{answer_request, prepare_new_master, run};
+pub use service::{prepare_new_master, run};

@@ -48,9 +48,6 @@ pub(super) fn check(
     // A reusable master token admits agents too: its holder could get the cluster key and certify them anyway.
     let admits_all = known.is_some_and(|known| known.role == NodeRole::Master && !known.is_single_use);
     let role = if admits_all { NodeRole::Master } else { role };
-    state
-        .trust
-        .check_token(&token, role, key, now)
-        .map_err(|refusal| spec::explain::spelling::respelt(&refusal))?;
+    state.trust.check_token(&token, role, key, now).map_err(|refusal| refusal.to_string())?;
     Ok(if is_single_use { Grant::OnceUsed(token.id) } else { Grant::AtOnce })
 }

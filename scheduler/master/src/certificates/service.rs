@@ -14,9 +14,7 @@ use identity::{
     AuthorityRecord, CertificateAuthority, Credentials, JoinToken, NodeKey, NodeName, NodeRole, NodeStream,
     PresentedCertificate, TlsMode, TrustedMasters,
 };
-use state::{
-    Command, FeatureLevel, Outcome, RefusalReason, Requester, State, TokenRecord, TrustCommand, TrustRefusal,
-};
+use state::{Command, Outcome, RefusalReason, Requester, State, TokenRecord, TrustCommand, TrustRefusal};
 use system::clock;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -157,10 +155,7 @@ async fn propose(cluster: &MasterContext, command: Command) -> Result<(), Create
 pub async fn create_authority(cluster: &MasterContext, by: Option<&Requester>) -> Result<(), CreateError> {
     cluster.read_barrier().await?;
     let state = cluster.state();
-    let level = state.feature_level();
-    if !level.since_0_3() {
-        return Err(CommandError::Upgrading { needed: FeatureLevel::LEVEL_15, level }.into());
-    }
+
     let unrecorded = cluster.tls.identity().filter(|_| state.trust.authority.is_none());
     if let Some(identity) = unrecorded {
         return propose(cluster, command_by(by, record_first(identity.authority.record()))).await;
@@ -214,7 +209,7 @@ pub async fn create_token(
 }
 
 /// Answers the request of a node, whose magic bytes have been read. `permit` is held until the request is there.
-pub async fn answer_request(
+pub(crate) async fn answer_request(
     cluster: &MasterContext,
     mut stream: NodeStream,
     remote: Remote,
@@ -261,7 +256,7 @@ async fn reply_to(
                 Ok(()) => {}
                 Err(CreateError::Command(CommandError::NotLeader)) => return to_leader(),
                 Err(CreateError::Refused(refusal)) => {
-                    return CertificateReply::Refused(spec::explain::spelling::respelt(&refusal));
+                    return CertificateReply::Refused(refusal.to_string());
                 }
                 Err(error) => return CertificateReply::TryAgain(error.to_string()),
             }

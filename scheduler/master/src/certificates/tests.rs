@@ -11,7 +11,6 @@ use identity::{
     CertificateAuthority, CertificateDer, ClusterKey, IssuedCertificate, JoinToken, NodeKey, NodeName,
     NodeRole, PresentedCertificate,
 };
-use spec::explain::spelling::respelt;
 use spec::wire::AgentInfo;
 use state::testing::fixture;
 use state::{Command, CommandEntry, MasterInfo, Outcome, State, TokenRecord, TrustCommand, TrustRefusal};
@@ -209,7 +208,7 @@ fn a_token_is_worth_nothing_once_it_was_used_revoked_or_expired() {
     let (mut first, mut second) = (Node::new(), Node::new());
     assert_eq!(test.request(&mut first, &request), Ok(()));
     assert_eq!(test.request(&mut first, &request), Ok(()), "it may have got no answer");
-    let used = respelt(&TrustRefusal::TokenUsed(token.id.clone()));
+    let used = TrustRefusal::TokenUsed(token.id.clone()).to_string();
     assert_eq!(test.request(&mut second, &request), Err(used));
     let as_agent = CertificateRequest::JoinAgent { token: token.to_string() };
     assert!(test.request(&mut second, &as_agent).unwrap_err().contains("masters only"));
@@ -224,7 +223,7 @@ fn a_token_is_worth_nothing_once_it_was_used_revoked_or_expired() {
             test.advance(1);
             TrustRefusal::TokenExpired(token.id)
         };
-        assert_eq!(test.request(&mut second, &request), Err(respelt(&expected)));
+        assert_eq!(test.request(&mut second, &request), Err(expected.to_string()));
     }
     assert!(test.request(&mut second, &CertificateRequest::Renew).is_err());
 }
@@ -246,7 +245,7 @@ fn a_reusable_master_token_admits_masters_and_agents_until_it_expires() {
 
     test.advance(1);
     for request in requests(token.to_string()) {
-        let expired = respelt(&TrustRefusal::TokenExpired(token.id.clone()));
+        let expired = TrustRefusal::TokenExpired(token.id.clone()).to_string();
         assert_eq!(test.request(&mut Node::new(), &request), Err(expired));
     }
 }

@@ -1,13 +1,13 @@
 //! Calls agents through tunnels.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base::ids::AgentId;
+use parking_lot::Mutex;
 use state::agent_condition::AgentCondition;
-use state::feasibility::speaks;
 use state::{Agent, Presence};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,8 +25,6 @@ const RETURN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// A firewall may forget a connection that is idle for longer. It is enough for the usual interval of mirrors.
 const IDLE_MAX: Duration = Duration::from_secs(75);
-/// The version of the agent protocol from which a tunnel takes further calls.
-const REUSE_SINCE: u16 = 11;
 
 /// The last tunnel of each agent, for its next call: a handshake costs many times as much as a small call.
 #[derive(Debug, Default)]
@@ -34,16 +32,16 @@ pub(super) struct IdleTunnels(Mutex<BTreeMap<AgentId, (Tunnel, Instant)>>);
 
 impl IdleTunnels {
     fn take(&self, agent: &AgentId) -> Option<Tunnel> {
-        let (tunnel, _) = self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(agent)?;
+        let (tunnel, _) = self.0.lock().remove(agent)?;
         Some(tunnel).filter(Tunnel::is_ready)
     }
 
     fn keep(self: Arc<Self>, agent: AgentId, tunnel: Tunnel) {
         let until = Instant::now() + IDLE_MAX;
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(agent.clone(), (tunnel, until));
+        self.0.lock().insert(agent.clone(), (tunnel, until));
         system::tasks::spawn(async move {
             tokio::time::sleep_until(until).await;
-            let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut idle = self.0.lock();
             if idle.get(&agent).is_some_and(|kept| kept.1 == until) {
                 idle.remove(&agent);
             }
@@ -115,17 +113,8 @@ impl MasterContext {
             Some(tunnel) => tunnel,
             None => self.open_tunnel(agent).await?,
         };
-        let known = self
-            .state()
-            .agents
-            .get(agent)
-            .filter(|it| speaks(&it.info.version, REUSE_SINCE))
-            .map(|it| it.id.clone());
-        let keep = move |tunnel| {
-            if let Some(agent) = known {
-                idle.keep(agent, tunnel)
-            }
-        };
+        let owner = agent.clone();
+        let keep = move |tunnel| idle.keep(owner, tunnel);
         tunnel.send(serde_json::to_vec(call).map_err(std::io::Error::from)?, body, Box::new(keep)).await
     }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use base::ids::AppId;
@@ -10,6 +9,7 @@ use base::time::Timestamp;
 use diagnosis::measured::load_history::{LoadHistory, UsePeaks};
 use diagnosis::measured::load_series::LoadSeries;
 use diagnosis::measured::visitor_errors::FailingRoutes;
+use parking_lot::{Mutex, MutexGuard};
 use planner::autoscaling::ScaleFinding;
 use state::State;
 
@@ -24,6 +24,8 @@ pub struct AppLoads {
     pub peaks: ArcSwap<BTreeMap<AppId, UsePeaks>>,
     /// The apps whose visitors get errors.
     pub failing_routes: ArcSwap<FailingRoutes>,
+    /// How recent changes fare with visitors. The control loop publishes it.
+    pub trials: ArcSwap<planner::bad_releases::TrialReports>,
     /// What the loss of a machine would do.
     pub outlook: ArcSwap<diagnosis::forecast::Outlook>,
     /// What the autoscaler has last found for each app with `autoscale`.
@@ -50,6 +52,6 @@ impl AppLoads {
 
     /// Locks the history.
     pub fn history(&self) -> MutexGuard<'_, LoadHistory> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 }

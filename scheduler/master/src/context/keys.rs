@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::{fmt, fs, io};
 
 use arc_swap::ArcSwapOption;
-use base::cold::ColdCollect;
 use base::ids::{KeyId, MasterId};
 use base::time::Timestamp;
 use dns::names::MASTER_NAMES;
@@ -19,6 +18,7 @@ use identity::{
     IssuedCertificate, NodeKey, NodeName, PresentedCertificate, ServerConfig, TlsMode, TrustedMasters,
     key_file,
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use state::State;
 use system::{clock, files};
@@ -118,7 +118,7 @@ pub fn read_exported_keys(file: &Path) -> Result<ClusterKeys, KeysError> {
 }
 
 /// Gives a new master in `dir` the keys of its cluster, and a key of its own.
-pub fn install_keys(dir: &Path, cluster: ClusterKeys) -> Result<(), KeysError> {
+pub(crate) fn install_keys(dir: &Path, cluster: ClusterKeys) -> Result<(), KeysError> {
     // A key that does not fit the CA is noticed now.
     CertificateAuthority::open(cluster.authority.clone(), &cluster.cluster_key)?;
     let node_key = NodeKey::generate().to_pkcs8();
@@ -450,7 +450,7 @@ impl MasterTls {
     pub fn master_keys(&self, state: &State) -> BTreeMap<MasterId, KeyId> {
         let (authority, presented) = (self.authority(state), self.presented().masters.clone());
         let current = presented.into_iter().filter(|(_, certified)| Some(certified.authority) == authority);
-        let mut keys: BTreeMap<_, _> = current.map(|(id, certified)| (id, certified.key)).cold_collect();
+        let mut keys: BTreeMap<_, _> = current.map(|(id, certified)| (id, certified.key)).collect();
         if let Some(identity) = self.identity() {
             keys.insert(MasterId(self.number.load(Ordering::Relaxed)), identity.key);
         }
@@ -473,11 +473,11 @@ impl MasterTls {
     }
 
     fn proposed(&self) -> MutexGuard<'_, Option<ClusterKeys>> {
-        self.proposed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.proposed.lock()
     }
 
     fn presented(&self) -> MutexGuard<'_, PresentedCertificates> {
-        self.presented.lock().unwrap_or_else(PoisonError::into_inner)
+        self.presented.lock()
     }
 }
 

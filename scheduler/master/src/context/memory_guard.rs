@@ -5,9 +5,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use spec::app::App;
 use state::{Command, GroupCommand, GroupRequest, JobCommand, PutApp, State, stored_bytes};
 use system::memory::{MachineMemory, field_bytes};
@@ -34,7 +34,7 @@ struct Measurement {
 impl MemoryGuard {
     /// Returns how many MiB are available if memory is scarce because of this master.
     pub(crate) fn scarce_mib(&self) -> Option<u64> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         if let Some(last) = last.filter(|last| last.at.elapsed() < MEASUREMENT_INTERVAL) {
             return last.scarce_mib;
         }
@@ -51,7 +51,7 @@ impl MemoryGuard {
     #[cfg(any(test, feature = "testing"))]
     pub fn set(&self, scarce_mib: Option<u64>) {
         let at = Instant::now() + Duration::from_secs(3600);
-        *self.0.lock().unwrap() = Some(Measurement { at, scarce_mib });
+        *self.0.lock() = Some(Measurement { at, scarce_mib });
     }
 }
 

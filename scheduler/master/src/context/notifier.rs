@@ -40,6 +40,14 @@ pub(crate) struct News {
     pub run: Option<Arc<EndedRun>>,
     /// The writes that a failover has left behind.
     pub lost_period: Option<[Timestamp; 2]>,
+    /// Which release it is, and why it has failed.
+    pub detail: Option<String>,
+}
+
+impl News {
+    pub(crate) fn new(subject: String, kind: NewsKind) -> Self {
+        Self { subject, kind, run: None, lost_period: None, detail: None }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
@@ -47,6 +55,7 @@ pub(crate) struct News {
 pub(crate) enum NewsKind {
     Released,
     RolledBack,
+    ReleaseFailed,
     RunSucceeded,
     RunFailed,
     RunStopped,
@@ -63,17 +72,19 @@ impl Default for Notifier {
 
 impl Notifier {
     /// Has the ping URLs requested that watch the backups of this path.
-    pub fn backup_succeeded(&self, path: &str) {
+    pub(crate) fn backup_succeeded(&self, path: &str) {
         self.announce(path.to_owned(), NewsKind::BackedUp, None);
     }
 
     pub(crate) fn announce(&self, subject: String, kind: NewsKind, run: Option<Arc<EndedRun>>) {
-        // There may be no channel.
-        let _ = self.news.send(News { subject, kind, run, lost_period: None });
+        self.send(News { run, ..News::new(subject, kind) });
     }
 
     pub(crate) fn announce_failover(&self, subject: String, lost_period: Option<[Timestamp; 2]>) {
-        let _no_channel =
-            self.news.send(News { subject, kind: NewsKind::FailedOver, run: None, lost_period });
+        self.send(News { lost_period, ..News::new(subject, NewsKind::FailedOver) });
+    }
+
+    pub(crate) fn send(&self, news: News) {
+        let _no_channel = self.news.send(news);
     }
 }

@@ -84,6 +84,8 @@ pub struct MasterOptions {
     pub routing_scope: RoutingScope,
     /// Whether the cluster network is enabled when an app first needs it, as in `clusterctl dev`.
     pub is_network_on_demand: bool,
+    /// Whether other users of this machine need a token, as in `clusterctl dev`.
+    pub is_personal: bool,
     /// MiB per second that are relayed between agents; 0 for no limit.
     pub relay_limit: u32,
     /// A lower feature level that this master announces, which keeps the cluster from rising above it.
@@ -114,6 +116,7 @@ impl MasterOptions {
             label: None,
             routing_scope: RoutingScope::Declared,
             is_network_on_demand: false,
+            is_personal: false,
             relay_limit: RELAY_LIMIT,
             held_level: None,
         }

@@ -1,4 +1,8 @@
 //! Sends data from one agent to another: directly if they reach each other, and otherwise through the leader.
+//!
+//! A `Pipe` makes the answer to one call the body of another. The source keeps its answer under a one-time ticket for the
+//! target's key, and the target connects and takes it (`connection/peers.rs`). The grant lasts while the leader reads the
+//! source's progress reports.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -8,9 +12,6 @@ use std::time::Duration;
 
 use base::ids::AgentId;
 use identity::cluster_key::random_bytes;
-use spec::wire::VERSION_0_4;
-use state::Agent;
-use state::feasibility::speaks;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 use tokio_util::io::{ReaderStream, StreamReader};
@@ -48,7 +49,8 @@ impl Pipe<'_> {
 
     async fn send(&self, read: AgentCall, body: TransferBody, write: AgentCall) -> TransferResult {
         let Self { cluster, from, to, .. } = *self;
-        let ends = cluster.peer(from).zip(cluster.peer(to));
+        let agent = |id| cluster.state().agents.get(id).cloned();
+        let ends = agent(from).zip(agent(to));
         // While a cluster turns on TLS, only some agents have keys.
         let ends = ends.filter(|(source, target)| source.info.key.is_some() == target.info.key.is_some());
         let Some((source, target)) = ends.filter(|_| cluster.transfers.is_worth_dialing(from, to)) else {
@@ -109,20 +111,9 @@ impl Pipe<'_> {
 
 impl MasterContext {
     /// Returns an agent's answer for another agent, within the bandwidth limits of the agent and of the leader.
-    pub(crate) async fn read_to_relay(
-        &self,
-        from: &AgentId,
-        read: AgentCall,
-        body: TransferBody,
-    ) -> TransferResult {
-        let read =
-            if self.peer(from).is_some() { AgentCall::Peer(PeerCall::Relay(read.into())) } else { read };
+    async fn read_to_relay(&self, from: &AgentId, read: AgentCall, body: TransferBody) -> TransferResult {
+        let read = AgentCall::Peer(PeerCall::Relay(read.into()));
         Ok(self.transfers.relayed(self.call_naming(from, &read, body).await?))
-    }
-
-    /// Returns an agent if it knows [`PeerCall`].
-    fn peer(&self, id: &AgentId) -> Option<Arc<Agent>> {
-        self.state().agents.get(id).filter(|agent| speaks(&agent.info.version, VERSION_0_4 + 1)).cloned()
     }
 }
 

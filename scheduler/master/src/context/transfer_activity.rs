@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::ids::AgentId;
 use diagnosis::measured::blocked_transfer::BlockedTransfer;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use transfer::{BandwidthLimit, TransferBody};
 
@@ -78,6 +79,6 @@ impl TransferActivity {
     }
 
     fn failed(&self) -> MutexGuard<'_, FailedDials> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failed.lock()
     }
 }

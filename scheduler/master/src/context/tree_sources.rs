@@ -2,9 +2,10 @@
 //! the time to reach all agents grows with the logarithm of their number.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base::ids::{AgentId, TreeKey};
+use parking_lot::{Mutex, MutexGuard};
 use state::TreeStore;
 use tokio::sync::Notify;
 
@@ -92,7 +93,7 @@ impl Drop for SourceSlot<'_> {
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 #[cfg(test)]

@@ -2,13 +2,14 @@
 //! copies that agents have.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use base::ids::AgentId;
 use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy, VolumeFindings};
+use parking_lot::{Mutex, MutexGuard};
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::VolumeInventory;
 use tokio::sync::Notify;
@@ -43,11 +44,11 @@ pub(crate) struct MeasuredVolumes {
 impl VolumeActivity {
     /// Returns the inventories. It is another `Arc` after each change.
     pub(crate) fn inventories(&self) -> Arc<Inventories> {
-        self.inventories.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inventories.lock().clone()
     }
 
     pub(crate) fn change_inventories(&self, change: impl FnOnce(&mut Inventories)) {
-        change(Arc::make_mut(&mut self.inventories.lock().unwrap_or_else(PoisonError::into_inner)));
+        change(Arc::make_mut(&mut self.inventories.lock()));
     }
 
     pub(crate) fn record_inventory(&self, agent: &AgentId, inventory: VolumeInventory) {
@@ -55,11 +56,11 @@ impl VolumeActivity {
     }
 
     pub(crate) fn served(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<AtomicU64>>> {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+        self.served.lock()
     }
 
     pub(crate) fn measured(&self) -> MutexGuard<'_, BTreeMap<AgentId, MeasuredVolumes>> {
-        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+        self.measured.lock()
     }
 
     /// Returns the bytes that a transfer has sent; `None` if this master does not work on it.

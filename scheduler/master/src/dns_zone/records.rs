@@ -74,6 +74,7 @@ pub(super) fn changes_names(event: &Event) -> bool {
         | Event::NamesChanged { .. }
         | Event::AgentLost { .. }
         | Event::AgentForgotten { .. }
+        | Event::OpeningsChanged
         | Event::MastersChanged => true,
         _ => false,
     }
@@ -117,7 +118,10 @@ pub fn update_zone(zone: &mut Zone, state: &State, applied: &AppliedEntry) -> bo
                 }
                 agents_changed = true;
             }
-            Event::AgentLost { .. } | Event::AgentForgotten { .. } => agents_changed = true,
+            Event::AgentLost { .. }
+            | Event::AgentForgotten { .. }
+            | Event::MastersChanged
+            | Event::OpeningsChanged => agents_changed = true,
             _ => {}
         }
         changed = true;
@@ -145,7 +149,10 @@ fn update_task(zone: &mut Zone, state: &State, task: &Task) {
         None => zone.remove(&task.id),
     }
     if task.identity.is_some() {
-        set_instance(zone, task, instance_addresses(state, task));
+        // A run that has ended since may have been beside another one, whose names it must not take.
+        let has_name =
+            task.id.run().is_none_or(|run| state.runs.get(run).is_some_and(|run| !run.info.is_beside));
+        set_instance(zone, task, instance_addresses(state, task).filter(|_| has_name));
     }
 }
 
@@ -189,6 +196,7 @@ fn set_agents(zone: &mut Zone, state: &State) {
     let named = not_lost().filter(|agent| are_all_unresponsive || !agent.names_withdrawn);
     zone.set_agents(named.map(|agent| agent.info.ip));
     zone.set_machines(state.agents.values().map(|agent| agent.info.ip));
+    zone.set_firewall(state.firewall_table());
     // A machine that was installed anew has a lost agent of the same name.
     let lost = state.agents.values().filter(|agent| agent.presence == Presence::Lost);
     zone.set_machine_names(lost.chain(not_lost()).map(|agent| (agent.info.hostname.as_str(), agent.info.ip)));

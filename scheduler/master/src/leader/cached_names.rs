@@ -9,11 +9,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId};
 use futures_util::future::join_all;
 use planner::control::CachedNames;
-use spec::wire::spoken::speaks;
 use state::{Command, KillReason, State};
 use tokio::time::{Instant, sleep, timeout};
 use transfer::{AgentCall, TransferBody};
@@ -27,8 +25,6 @@ const NETWORK_TTL: Duration = Duration::from_secs(dns::NETWORK_TTL_SECONDS as u6
 const AGENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// In a larger cluster, asking all agents would cost more than the wait, and their tables of service addresses may need over a second.
 const AGENTS_MAX: usize = 64;
-/// The version of the agent protocol that has [`AgentCall::AnswerAge`].
-const ASKED_SINCE: u16 = 12;
 const ANSWER_BYTES_MAX: usize = 64;
 
 /// Returns the apps of which these commands take tasks out of DNS, and whose delay may be shortened.
@@ -40,10 +36,10 @@ pub(super) fn leaving_apps(state: &State, commands: &[Command]) -> BTreeSet<AppI
         Command::DelayKill { tasks } => &tasks[..],
         _ => &[],
     });
-    let apps: BTreeSet<&AppId> = tasks.filter_map(|task| task.app()).cold_collect();
+    let apps: BTreeSet<&AppId> = tasks.filter_map(|task| task.app()).collect();
     let has_default =
         |app: &&AppId| state.app(app).is_some_and(|entry| entry.app.task_kill_delay_seconds.is_none());
-    apps.into_iter().filter(has_default).cloned().cold_collect()
+    apps.into_iter().filter(has_default).cloned().collect()
 }
 
 /// Asks about apps whose tasks have left in `state`.
@@ -55,11 +51,9 @@ pub(super) async fn inquire(
 ) -> Vec<(AppId, CachedNames)> {
     let began = Instant::now();
     let (index, left_by) = (state.index, state.now);
-    let agents = agents_to_ask(&state);
-    let leaving: BTreeMap<AppId, Vec<Ipv4Addr>> = apps
-        .into_iter()
-        .filter_map(|app| Some((app.clone(), network_addresses(&state, &app)?)))
-        .cold_collect();
+    let agents = Vec::from_iter(state.agents.keys().cloned());
+    let leaving: BTreeMap<AppId, Vec<Ipv4Addr>> =
+        apps.into_iter().filter_map(|app| Some((app.clone(), network_addresses(&state, &app)?))).collect();
     drop(state);
     sleep(SETTLE_TIME).await;
 
@@ -104,23 +98,17 @@ fn network_addresses(state: &State, app: &AppId) -> Option<Vec<Ipv4Addr>> {
     Some(addresses)
 }
 
-/// Returns all agents, or `None` if not all of them can be asked.
-fn agents_to_ask(state: &State) -> Option<Vec<AgentId>> {
-    let can_ask = state.agents.values().all(|agent| speaks(&agent.info.version, ASKED_SINCE));
-    can_ask.then(|| state.agents.keys().cloned().collect())
-}
-
 /// Returns how long ago any agent last gave out one of these addresses. `None` if one of them does not say it.
 async fn last_answer_of_agents(
     cluster: &MasterContext,
-    agents: Option<Vec<AgentId>>,
+    agents: Vec<AgentId>,
     addresses: Vec<Ipv4Addr>,
 ) -> Option<Duration> {
     if addresses.is_empty() {
         return None;
     }
     let call = &AgentCall::AnswerAge(addresses);
-    let asking = agents?.into_iter().map(|agent| async move {
+    let asking = agents.into_iter().map(|agent| async move {
         let answer = cluster.call_agent(&agent, call, TransferBody::default()).await.ok()?;
         answer.into_json::<u64>(ANSWER_BYTES_MAX).await.ok()
     });

@@ -32,18 +32,8 @@ const IDLE_DECISIONS_MAX: u32 = 3;
 /// Time for which entries are collected before the next decision.
 const IDLE_PAUSE: Duration = Duration::from_millis(5);
 
-/// Like [`run_with_peers`], without asking other masters.
-#[doc(hidden)]
-pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
-    run_with_peers(cluster, None, shutdown).await;
-}
-
 /// Runs until `shutdown`. The `peers` are asked which names clients may have cached.
-pub async fn run_with_peers(
-    cluster: Arc<MasterContext>,
-    peers: Option<Arc<Peers>>,
-    shutdown: CancellationToken,
-) {
+pub async fn run(cluster: Arc<MasterContext>, peers: Option<Arc<Peers>>, shutdown: CancellationToken) {
     cluster.in_each_led_term(&shutdown, |term| run_term(&cluster, peers.as_ref(), term)).await;
 }
 
@@ -59,6 +49,8 @@ async fn run_term(cluster: &Arc<MasterContext>, peers: Option<&Arc<Peers>>, term
         last_leader.map_or_else(|| JumpDetector::new(Instant::now(), clock::now()), |clock| *clock);
     let (mut entries, mut conditions) = (cluster.subscribe(), cluster.agent_conditions());
     let mut control = ControlLoop::new(&cluster.state(), settings);
+    let usual = cluster.loads.history().answers_before_changes(&cluster.state());
+    usual.into_iter().for_each(|(app, answers)| control.visitors().recall(app, answers));
     let (mut pre_pulls, mut idle_decisions) = (JoinSet::new(), 0_u32);
     let mut usage = UsageFeed::default();
     let mut name_inquiries = JoinSet::new();
@@ -76,6 +68,7 @@ async fn run_term(cluster: &Arc<MasterContext>, peers: Option<&Arc<Peers>>, term
         let context = cluster.clone();
         let deciding = system::tasks::spawn_blocking(move || {
             usage.pass(&context, &state, &mut control, now);
+            control.on_ingress_reports(&state, &context.ingresses.load(), now);
             let next = control.decide(&state, now, seed);
             (control, usage, next)
         });
@@ -91,6 +84,7 @@ async fn run_term(cluster: &Arc<MasterContext>, peers: Option<&Arc<Peers>>, term
         for request in control.take_pre_pulls() {
             pre_pulls.spawn(pre_pull(cluster.clone(), request));
         }
+        cluster.loads.trials.store(control.visitors().reports().clone());
         cluster.queue_reports.store(Arc::new(control.queue_reports()));
         cluster.waiting_runs.store(Arc::new(control.waiting_runs()));
         cluster.queue.store(Arc::new(control.queue_view()));

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::cold::ColdCollect;
+use base::backoff::Backoff;
 use base::ids::{AgentId, JobId, RunId};
 use futures_util::future::join_all;
 use planner::front_door::{FrontDoor, hook_variables};
@@ -61,7 +61,7 @@ async fn lead(cluster: &MasterContext) {
             join_all(state.ingress_agents().map(|agent| async {
                 is_down(cluster, &state, &agents, agent).await.then(|| agent.id.clone())
             }));
-        let down = down.await.into_iter().flatten().cold_collect::<BTreeSet<_>>();
+        let down = down.await.into_iter().flatten().collect::<BTreeSet<_>>();
         let open = door.choose(&state, &down, cluster.elapsed());
         if open == *state.machines.open_doors
             || cluster.propose(Command::Machine(MachineCommand::OpenDoors(open))).await.is_ok()
@@ -150,7 +150,7 @@ impl HookRuns {
     }
 
     fn pause(&mut self, has_succeeded: bool, elapsed: Duration) {
-        let retry = RETRY_AFTER.saturating_mul(1 << self.failures.min(8)).min(REPEAT_AFTER);
+        let retry = Backoff::new(RETRY_AFTER, REPEAT_AFTER).after(self.failures);
         self.due_at = elapsed + if has_succeeded { REPEAT_AFTER } else { retry };
         self.failures = if has_succeeded { 0 } else { self.failures + 1 };
     }

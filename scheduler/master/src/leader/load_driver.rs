@@ -1,5 +1,10 @@
 //! Measures the load of apps while this master leads: it records their history, proposes what the autoscaler decides and the
 //! estimates of their memory, and forecasts the loss of machines.
+//!
+//! It reads each app's load from the reports of agents and ingresses (`measured/load.rs`), and keeps a week of it in buckets
+//! (`measured/load_series.rs`). Masters copy these from each other and save them outside the log (`quorum/load_copies.rs`). The
+//! planner's `autoscaling.rs` turns the readings into a `Command::Autoscale`, which `apply` carries out as an ordinary deployment
+//! and records with its reason.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,7 +13,6 @@ use std::time::{Duration, Instant};
 use base::ids::{AppId, DeploymentId};
 use diagnosis::measured::load::{IngressReports, LoadMeter, LoadSources};
 use diagnosis::measured::load_history::LoadHistory;
-use diagnosis::problems::rollbacks_for_visitors;
 use futures_util::future::join_all;
 use planner::autoscaling::Autoscaler;
 use planner::memory_estimates::MemoryEstimator;
@@ -43,6 +47,7 @@ pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
             cluster.loads.findings.store(Arc::default());
             cluster.loads.outlook.store(Arc::default());
             cluster.loads.failing_routes.store(Arc::default());
+            cluster.loads.trials.store(Arc::default());
         }
     };
     shutdown.run_until_cancelled(driving).await;
@@ -68,29 +73,9 @@ async fn lead(cluster: &Arc<MasterContext>) {
             Err(Err(_)) => return,
         };
         join_all(decisions.into_iter().map(|(app, decision)| propose(cluster, app, decision))).await;
-        roll_back(cluster).await;
         if !memory.estimates.is_empty() {
             let estimates = MachineCommand::Estimate(std::mem::take(&mut memory.estimates));
             let _decided_again = cluster.propose(Command::Machine(estimates)).await;
-        }
-    }
-}
-
-/// Takes back the releases whose visitors get errors. One that is refused stays a problem.
-async fn roll_back(cluster: &MasterContext) {
-    let failing = cluster.loads.failing_routes.load_full();
-    if failing.is_empty() {
-        return;
-    }
-    let (state, agents) = (cluster.state(), cluster.observed_conditions());
-    let findings = cluster.volumes.findings.load_full();
-    for change in
-        rollbacks_for_visitors(&state, &agents, &findings, &failing, now(), || DeploymentId(Uuid::new_v4()))
-    {
-        let reason = change.release.as_ref().map(|release| release.note.message.clone());
-        match cluster.propose(Command::Group(state::GroupCommand::Deploy(Box::new(change)))).await {
-            Ok(Outcome::Deployed { .. }) => info!(reason, "a release is rolled back"),
-            outcome => debug!(reason, ?outcome, "a release is not rolled back"),
         }
     }
 }

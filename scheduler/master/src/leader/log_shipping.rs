@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use base::ids::AgentId;
 use futures_util::{StreamExt, stream};
-use state::feasibility::speaks;
 use state::{Agent, Presence, secret_purpose};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -17,16 +16,10 @@ use crate::context::MasterContext;
 /// The secret with the settings. It has a group of its own, since every app may read a secret of the root.
 pub const SECRET: &str = "system.gantry/log-shipping";
 
-const ARCHIVES_SINCE: u16 = 10;
 const INTERVAL: Duration = Duration::from_secs(1);
 const RENEWAL: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const CALLS_MAX: usize = 64;
-
-/// Whether an agent is recent enough to archive and ship logs.
-pub fn has_archive(agent: &Agent) -> bool {
-    speaks(&agent.info.version, ARCHIVES_SINCE)
-}
 
 /// Returns the settings as JSON: `None` if shipping is off, and empty if they cannot be decrypted.
 pub fn settings(cluster: &MasterContext) -> Option<Vec<u8>> {
@@ -63,7 +56,6 @@ async fn tell_agents(cluster: &MasterContext) {
             agent.presence == Presence::NotLost
                 && !agent.info.runtimes.hollow
                 && !told.contains_key(&agent.id)
-                && has_archive(agent)
         };
         let tell = |agent: AgentId| async move {
             let call = AgentCall::ShipLogs(current.is_some());

@@ -78,6 +78,7 @@ async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
             volume_findings: &cluster.volumes.findings.load(),
             failing_routes: &cluster.loads.failing_routes.load(),
             outlook: &cluster.loads.outlook.load(),
+            rejected_logins: &cluster.rejected_logins.load(),
             host_addresses: &cluster.host_addresses.load(),
             blocked_transfers: &cluster.transfers.blocked(),
             masters: &masters,

@@ -85,7 +85,9 @@ impl ChannelWorker {
             | (ChannelKind::BackupPing, NewsKind::BackedUp) => {
                 return news.subject == channel.subject;
             }
-            (_, NewsKind::Released | NewsKind::RolledBack) => channel.sends_releases,
+            (_, NewsKind::Released | NewsKind::RolledBack | NewsKind::ReleaseFailed) => {
+                channel.sends_releases
+            }
             (_, NewsKind::RunSucceeded | NewsKind::RunFailed | NewsKind::RunStopped) => channel.sends_runs,
             (kind, NewsKind::FailedOver) => kind != ChannelKind::Alertmanager,
             (_, NewsKind::BackedUp | NewsKind::Test) => false,

@@ -80,7 +80,7 @@ pub fn signing_key(channel: &Channel, key: &ClusterKey) -> String {
 
 /// Sends a test message at once.
 pub async fn send_test(cluster: &MasterContext, name: &str, channel: &Channel) -> Result<(), String> {
-    let news = vec![News { subject: name.to_owned(), kind: NewsKind::Test, run: None, lost_period: None }];
+    let news = vec![News::new(name.to_owned(), NewsKind::Test)];
     deliver(cluster, name, channel, &Message { news, ..Message::default() }).await.map_err(|error| error.text)
 }
 

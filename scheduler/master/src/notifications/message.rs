@@ -79,9 +79,14 @@ impl Envelope<'_> {
             .resolved
             .iter()
             .map(|alert| format!("resolved{scope}: {}: {}", alert.subject, alert.summary));
-        let news = news.iter().map(|News { subject, kind, run, lost_period }| match kind {
-            NewsKind::Released => format!("{subject} was released"),
-            NewsKind::RolledBack => format!("{subject} was rolled back"),
+        let with = |text: String, detail: &Option<String>| match detail {
+            Some(detail) => format!("{text}: {detail}"),
+            None => text,
+        };
+        let news = news.iter().map(|News { subject, kind, run, lost_period, detail }| match kind {
+            NewsKind::Released => with(format!("{subject} was released"), detail),
+            NewsKind::RolledBack => with(format!("{subject} was rolled back"), detail),
+            NewsKind::ReleaseFailed => with(format!("a release of {subject} has failed"), detail),
             NewsKind::RunSucceeded => format!("job {subject} has succeeded"),
             NewsKind::RunFailed => {
                 let cause = run

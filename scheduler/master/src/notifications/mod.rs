@@ -1,10 +1,15 @@
 //! Sends notifications and pings, and records problems for the timeline. Each channel has a task of its own on the leader, so
 //! one that hangs delays no other. [`diagnosis::alerts`] decides what is due.
+//!
+//! The state has the alerts that each channel has accepted (`model/alerts.rs`). A channel's task sends the lasting difference
+//! between these and the current problems (`diagnosis::alerts`), and then records it. So problems need no queue, and a new kind
+//! needs no code here. A group's problems are computed from the state that its tokens see.
 
 mod channel_worker;
 mod delivery;
 mod email;
 mod message;
+mod releases;
 mod requests;
 mod smtp;
 #[cfg(test)]
@@ -14,10 +19,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::ids::{AppId, GroupId};
-use base::time::Timestamp;
 use diagnosis::alerts::AlertTimers;
-use state::{ActionKind, AlertCommand, Command, Event, INCIDENT_DELAY_SECONDS, RunOutcome, State};
+use state::{AlertCommand, Command, Event, INCIDENT_DELAY_SECONDS, RunOutcome};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -26,12 +29,10 @@ use crate::context::MasterContext;
 use crate::context::notifier::NewsKind;
 use channel_worker::ChannelWorker;
 pub use delivery::{guess_kind, send_test, set_url, signing_key};
+use releases::ReleaseNews;
 
 /// Pause between two looks for work. Slack accepts one message a second.
 const TICK: Duration = Duration::from_secs(1);
-
-/// Apps whose deployment is done, with its version. That of a new app is done as soon as its tasks run, if only for a moment.
-type Unproven = BTreeMap<AppId, (Timestamp, NewsKind)>;
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
@@ -46,7 +47,7 @@ async fn follow_log(cluster: &Arc<MasterContext>) {
     let mut entries = cluster.subscribe();
     let mut workers = BTreeMap::new();
     let mut channels = imbl::OrdMap::new();
-    let mut unproven = Unproven::new();
+    let mut releases = ReleaseNews::default();
     let mut ticks = tokio::time::interval(TICK);
     loop {
         let current = cluster.state().alerting.channels.clone();
@@ -62,51 +63,18 @@ async fn follow_log(cluster: &Arc<MasterContext>) {
         }
         tokio::select! {
             entry = entries.recv() => if let Ok(entry) = entry && !workers.is_empty() {
-                entry.events.iter().for_each(|event| announce(cluster, event, &mut unproven));
+                entry.events.iter().for_each(|event| announce(cluster, event, &mut releases));
             },
-            _ = ticks.tick() => for (app, kind) in take_proven(&mut unproven, &cluster.state(), system::clock::now()) {
-                cluster.notifier.announce(app.to_string(), kind, None);
+            _ = ticks.tick() => for news in releases.take_due(&cluster.state(), &cluster.loads.trials.load(), system::clock::now()) {
+                cluster.notifier.send(news);
             },
         }
     }
 }
 
-/// Takes the releases that `deploy` would call a success, and forgets those that were replaced.
-fn take_proven(unproven: &mut Unproven, state: &State, now: Timestamp) -> Vec<(AppId, NewsKind)> {
-    let mut proven = Vec::new();
-    unproven.retain(|app, (version, kind)| {
-        let current = state.app(app).filter(|entry| {
-            // Scaling keeps a release, but to suspend an app proves nothing.
-            let changed_at =
-                if entry.app.instances == 0 { entry.app.version } else { entry.app.config_version() };
-            !entry.is_removed && changed_at <= *version
-        });
-        let is_proven = current.is_some_and(|entry| state.is_proven(entry, now));
-        proven.extend(is_proven.then(|| (app.clone(), *kind)));
-        current.is_some() && !is_proven
-    });
-    proven
-}
-
-fn announce(cluster: &MasterContext, event: &Event, unproven: &mut Unproven) {
+fn announce(cluster: &MasterContext, event: &Event, releases: &mut ReleaseNews) {
     match event {
-        Event::DeploymentDone { deployment } => {
-            let state = cluster.state();
-            for action in deployment.actions() {
-                let releases = state.releases_of_group(&GroupId::of_app(&action.app));
-                let release = releases.iter().rfind(|release| release.version == deployment.version);
-                let goes_back =
-                    release.is_some_and(|release| release.returns_to.is_some() || release.is_automatic());
-                let kind = if goes_back || deployment.reverts.is_some() {
-                    NewsKind::RolledBack
-                } else {
-                    NewsKind::Released
-                };
-                if matches!(action.kind, ActionKind::StartApplication | ActionKind::RestartApplication) {
-                    unproven.insert(action.app.clone(), (deployment.version, kind));
-                }
-            }
-        }
+        Event::DeploymentDone { deployment } => releases.follow(&cluster.state(), deployment),
         Event::RunEnded { run } => {
             let kind = match run.outcome {
                 RunOutcome::Succeeded => NewsKind::RunSucceeded,
@@ -125,7 +93,7 @@ async fn record_incidents(cluster: &MasterContext) {
     loop {
         sleep(TICK).await;
         let check = cluster.notifier.check.load_full();
-        if check.at <= seen || !cluster.state().feature_level().since_0_5() {
+        if check.at <= seen {
             continue;
         }
         seen = check.at;

@@ -12,15 +12,32 @@ use state::{Alert, Channel, ChannelKind};
 use super::email::{escape_login, greeting_name};
 use super::message::{Envelope, Message};
 use super::requests::request;
-use super::{NewsKind, Unproven, guess_kind, set_url, take_proven};
+use super::{NewsKind, ReleaseNews, guess_kind, set_url};
 
 #[test]
-fn a_release_is_announced_once_when_its_tasks_have_served() {
-    let (test, _) = TestState::with_running(app("/web", serde_json::json!({"instances": 1})));
-    let mut unproven = Unproven::from([(id("/web"), (test.entry("/web").app.version, NewsKind::Released))]);
-    let count =
-        |millis: u64| take_proven(&mut unproven, &test.state, Timestamp::from_millis(test.at + millis)).len();
-    assert_eq!([4_999, 5_000, 6_000].map(count), [0, 1, 0]);
+fn a_release_is_announced_once_when_its_tasks_have_served_and_again_when_it_fails() {
+    let mut test = TestState::new(1);
+    test.deploy(vec![app("/web", serde_json::json!({"instances": 1}))]);
+    let deployment = test.state.deployment_of(&id("/web")).unwrap().clone();
+    test.start_task("/web", 0, 31_000);
+    let mut releases = ReleaseNews::default();
+    releases.follow(&test.state, &deployment);
+
+    let mut due = |test: &TestState, millis: u64| {
+        let news =
+            releases.take_due(&test.state, &Default::default(), Timestamp::from_millis(test.at + millis));
+        Vec::from_iter(news.iter().map(|news| news.kind))
+    };
+    assert_eq!(
+        [4_999, 5_000, 6_000].map(|millis| due(&test, millis)),
+        [vec![], vec![NewsKind::Released], vec![]]
+    );
+
+    let (version, symptom) = (deployment.version, state::Symptom::Crashes);
+    let failure =
+        state::ReleaseFailure { version, app: id("/web"), symptom, cause: String::new(), at: version };
+    test.run(state::Command::RecordFailure(failure.into()));
+    assert_eq!([7_000, 8_000].map(|millis| due(&test, millis)), [vec![NewsKind::ReleaseFailed], vec![]]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ pub const IN_FLIGHT_MAX: usize = 16;
 /// Time after which the outcome of an uncommitted entry is unknown.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of commands in one entry: enough to make fsync cheap.
-pub const BATCH_COMMANDS_MAX: usize = 256;
+pub(crate) const BATCH_COMMANDS_MAX: usize = 256;
 /// Maximum number of tasks that the commands of one entry concern. Nothing else is applied meanwhile, so this
 /// keeps applying an entry below about 10 ms. A single command may concern more.
 const BATCH_TASKS_MAX: usize = 1_000;
@@ -175,8 +175,11 @@ mod tests {
     #[test]
     fn a_command_that_not_all_masters_know_is_refused() {
         let known = Command::ForgetAgent { id: AgentId::new("a") };
-        let new = Command::RemoveMaster { id: base::ids::MasterId(2) };
-        let (needed, level) = (FeatureLevel::SEVERAL_MASTERS, FeatureLevel::ONE_MASTER);
+        let new = Command::Access(state::AccessCommand::SetOpening {
+            opening: "80".parse().unwrap(),
+            is_open: true,
+        });
+        let (needed, level) = (FeatureLevel::NEWEST, FeatureLevel::OLDEST);
         for (level, taken, refused) in
             [(level, 2, Some(CommandError::Upgrading { needed, level })), (needed, 3, None)]
         {

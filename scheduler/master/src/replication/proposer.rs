@@ -9,7 +9,7 @@ use std::time::Duration;
 use consensus::{ProposeError, RaftHandle};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use state::{Command, FeatureLevel, Outcome};
+use state::{Command, Outcome, State};
 use system::clock;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -63,7 +63,7 @@ pub async fn run(
             if cluster.current_leadership().leading {
                 cluster.clocks.checked().await;
             }
-            let batch = queue.fill(first, cluster.state().feature_level());
+            let batch = queue.fill(first, &cluster.state());
             if !batch.accepted.is_empty() {
                 queue.commands_in_flight += batch.accepted.len();
                 let sets_time = |pending: &PendingCommand| {
@@ -129,8 +129,13 @@ impl<F: Future<Output = usize>> ProposalQueue<F> {
         self.in_flight.is_empty() || as_many && self.in_flight.len() < QUICK_IN_FLIGHT_MAX
     }
 
-    /// Fills an entry, and refuses at once the commands that no entry can hold. All masters read `level`.
-    fn fill(&mut self, first: PendingCommand, level: FeatureLevel) -> CommandBatch<PendingCommand> {
+    /// Fills an entry, and refuses at once the commands that no entry can hold.
+    fn fill(&mut self, mut first: PendingCommand, state: &State) -> CommandBatch<PendingCommand> {
+        for command in state.raise_old_masters() {
+            let unawaited = PendingCommand { command, outcome_sender: oneshot::channel().0 };
+            self.waiting.push_front(std::mem::replace(&mut first, unawaited));
+        }
+        let level = state.feature_level().written();
         let more = || self.waiting.pop_front().or_else(|| self.commands.try_recv().ok());
         let mut held = None;
         let mut batch = batching::fill_entry(first, more, &mut held, level, |pending| &pending.command);

@@ -25,6 +25,8 @@ pub struct StateMachine {
     /// The leader that the last log line about it names.
     logged_leader: Option<u64>,
     dropped: DroppedPlacements,
+    /// Whether the feature level has risen since [`RaftStateMachine::take_snapshot_request`].
+    has_level_risen: bool,
     cluster: Arc<MasterContext>,
 }
 
@@ -45,6 +47,7 @@ impl StateMachine {
             leadership: RaftLeadership::default(),
             logged_leader: None,
             dropped: DroppedPlacements::default(),
+            has_level_risen: false,
             cluster,
         }
     }
@@ -111,10 +114,9 @@ impl RaftStateMachine for StateMachine {
 
     fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Vec<Outcome>, String> {
         let entry = self.decoded.take(index, entry).map_err(|error| error.to_string())?;
+        let level = self.state.feature_level();
         let (outcomes, applied) = self.state.apply(index, entry);
-        if applied.events.contains(&Event::MastersChanged) {
-            self.state.check_released_levels().map_err(|error| error.to_string())?;
-        }
+        self.has_level_risen |= self.state.feature_level() > level;
         if applied.events.contains(&Event::TimeSetBack) {
             clock::set_back(self.state.now);
             self.dropped = DroppedPlacements::default();
@@ -143,6 +145,11 @@ impl RaftStateMachine for StateMachine {
             self.log_leader();
             self.publish_leadership();
         }
+    }
+
+    /// After a snapshot, no entry of a lower level is replayed again.
+    fn take_snapshot_request(&mut self) -> bool {
+        std::mem::take(&mut self.has_level_risen)
     }
 
     fn freeze(&self) -> Box<dyn SnapshotSource> {
@@ -232,17 +239,6 @@ mod tests {
         entry[0] = 255;
         let refused = machine.check_entry(1, &entry).unwrap_err();
         assert!(refused.contains("format 255") && refused.contains("upgrade this master"), "{refused}");
-    }
-
-    #[test]
-    fn a_log_with_a_master_of_a_development_build_is_refused() {
-        let info = state::MasterInfo { version: "0.3.0+level.4".to_owned(), ..master_fixture::info("m2") };
-        let commands = vec![Command::SetMaster { id: MasterId(2), info }];
-        let entry = CommandEntry { at: base::time::Timestamp::default(), seed: 0, commands };
-        let (cluster, _receivers) = MasterContext::new(options());
-        let refused =
-            StateMachine::new(cluster).apply(1, &entry.encode(state::FeatureLevel::STORED_APPS)).unwrap_err();
-        assert!(refused.contains("to 0.3.0 first"), "{refused}");
     }
 
     #[test]

@@ -12,8 +12,8 @@ use instant_acme::{
     ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
 };
 use state::{
-    AcmeClient, CertificateCommand, CertificateFault, CertificateSource, FeatureLevel, HostRecord,
-    HttpChallenge, PendingOrder, ServerCertificate,
+    AcmeClient, CertificateCommand, CertificateFault, CertificateSource, HostRecord, HttpChallenge,
+    PendingOrder, ServerCertificate,
 };
 use system::clock;
 use tokio::sync::Mutex;
@@ -67,7 +67,7 @@ fn shortened(text: &str) -> String {
 
 impl OrderError {
     /// Returns the fault. `retry_after` is what the last response asked for.
-    pub(super) fn into_fault(self, retry_after: Option<Timestamp>, level: FeatureLevel) -> CertificateFault {
+    pub(super) fn into_fault(self, retry_after: Option<Timestamp>) -> CertificateFault {
         match self {
             Self::Fault(fault) => fault,
             Self::Acme(Error::Api(problem)) => {
@@ -86,11 +86,7 @@ impl OrderError {
                 let holds_all = matches!(error, Error::Other(_));
                 match retry_after {
                     None => CertificateFault::Unreachable { detail },
-                    Some(until) if level.since_0_5() => {
-                        CertificateFault::Postponed { detail, until, holds_all }
-                    }
-                    // Older masters know no other way to wait.
-                    until => CertificateFault::RateLimited { detail, until },
+                    Some(until) => CertificateFault::Postponed { detail, until, holds_all },
                 }
             }
             Self::Acme(error) => CertificateFault::Refused { detail: shortened(&error.to_string()) },
@@ -131,7 +127,7 @@ impl OrderTask {
                 if matches!(&error, OrderError::Acme(Error::Api(it)) if has_type(it, "accountDoesNotExist")) {
                     self.store_account(None).await;
                 }
-                let fault = error.into_fault(self.http.asked_time(), self.cluster.state().feature_level());
+                let fault = error.into_fault(self.http.asked_time());
                 warn!(host = &*host, reason = %fault, "the order of a certificate failed");
                 CertificateCommand::Fail { host, source: self.source(), fault }
             }

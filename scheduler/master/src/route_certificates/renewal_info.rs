@@ -30,7 +30,7 @@ pub(super) async fn follow(cluster: &MasterContext) {
     loop {
         sleep(INTERVAL).await;
         let store = cluster.state().certificates.clone();
-        let Some(acme) = store.acme.as_ref().filter(|_| cluster.state().feature_level().since_0_5()) else {
+        let Some(acme) = &store.acme else {
             continue;
         };
         let directory = &acme.settings.directory;

@@ -48,7 +48,7 @@ async fn run_term(cluster: &Arc<MasterContext>) {
         orders.by_host.retain(|_, order| !order.is_finished());
         let (mut entries, state, begun) = (cluster.subscribe(), cluster.state(), Instant::now());
         let is_used = !state.certificates.hosts.is_empty() || !cluster.ingresses.load().is_empty();
-        if !is_used || !state.feature_level().since_0_4() {
+        if !is_used {
             drop((entries, state));
             sleep(INTERVAL).await;
             continue;

@@ -14,8 +14,8 @@ use routes::RoutingTable;
 use serde_json::{Value, json};
 use state::testing::cluster::{TestState, app};
 use state::{
-    AccessCommand, AcmeSettings, CertificateCommand, CertificateFault, Command, FeatureLevel, RoutingScope,
-    SecretRecord, State, secret_purpose,
+    AccessCommand, AcmeSettings, CertificateCommand, CertificateFault, Command, RoutingScope, SecretRecord,
+    State, secret_purpose,
 };
 use system::clock;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -146,10 +146,7 @@ fn a_rate_limit_ends_when_the_authority_says_and_its_text_is_bounded() {
     assert_eq!(https::retry_time(&NOW.to_http_date().unwrap(), Timestamp::default()), Some(NOW));
     let problem = json!({"type": "urn:ietf:params:acme:error:rateLimited", "detail": "a\n".repeat(5000)});
     let error = OrderError::Acme(instant_acme::Error::Api(serde_json::from_value(problem).unwrap()));
-    assert_eq!(
-        error.into_fault(until, FeatureLevel::NEWEST),
-        CertificateFault::RateLimited { detail: "a ".repeat(512), until }
-    );
+    assert_eq!(error.into_fault(until), CertificateFault::RateLimited { detail: "a ".repeat(512), until });
 }
 
 async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> String {
@@ -205,14 +202,11 @@ async fn a_busy_authority_behind_a_proxy_postpones_all_orders() {
         let (error, http) = fail_behind_proxy(&answer).await;
         let until = http.asked_time().filter(|until| *until >= earliest).unwrap();
         let detail = format!("https://acme.invalid/dir: it answered {status}");
-        let fault = error.into_fault(Some(until), FeatureLevel::NEWEST);
+        let fault = error.into_fault(Some(until));
         assert_eq!(fault, CertificateFault::Postponed { detail, until, holds_all: true });
-
-        let fault = fail_behind_proxy(&answer).await.0.into_fault(Some(until), FeatureLevel::LEVEL_16);
-        assert!(matches!(fault, CertificateFault::RateLimited { until: Some(_), .. }), "{fault}");
     }
     let (error, http) = fail_behind_proxy("503 Service Unavailable\r\n\r\n").await;
-    let fault = error.into_fault(http.asked_time(), FeatureLevel::NEWEST);
+    let fault = error.into_fault(http.asked_time());
     assert!(matches!(fault, CertificateFault::Unreachable { .. }), "{fault}");
 }
 
@@ -226,6 +220,6 @@ async fn polling_waits_as_asked_and_a_long_wait_postpones_only_that_order() {
     assert!(begun.elapsed() > Duration::from_secs(60));
     ask(600);
     let error = OrderError::from(wait_as_asked(&http, Duration::ZERO).await.unwrap_err());
-    let fault = error.into_fault(http.asked_time(), FeatureLevel::NEWEST);
+    let fault = error.into_fault(http.asked_time());
     assert!(matches!(fault, CertificateFault::Postponed { holds_all: false, .. }), "{fault}");
 }

@@ -2,6 +2,12 @@
 //!
 //! Each round derives the rows of the apps and runs that have changed. `publisher` keeps the versions of one table, and `backends`
 //! knows which tasks ingresses still use. `agent_sessions::feed_driver` runs the rounds, and so does the simulator.
+//!
+//! A table is a set of rows, such as one backend or one container. The feed compares the state with that of its last round,
+//! skipping what both share (`derived/table_changes.rs`), and derives the rows of only the apps and runs that differ. An agent
+//! gets a snapshot when it connects or is more than 64 versions behind, and otherwise the removed and added rows. If it can't
+//! read an update, it keeps its table and reconnects. Ingresses get a change first, and the other agents 200 at a time. An
+//! ingress process gets whole tables from its agent.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -13,9 +19,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{AgentId, AppId, Owner};
-use feed::{CLUSTER_SOURCE, NetworkRow};
+use feed::{CLUSTER_SOURCE, FirewallRow, NetworkRow};
 use planner::control::IngressBackends;
 use routes::{IngressReport, RoutingTable};
 use spec::wire::MasterMessage;
@@ -30,14 +35,15 @@ type NetworkReports = BTreeMap<AgentId, Arc<NetworkReport>>;
 /// A session's part in the feed. An agent subscribes to a table with its first report on it.
 #[derive(Clone, Debug, Default)]
 pub struct Subscriber {
-    /// Otherwise the agent is of 0.4, and gets whole tables.
-    pub takes_differences: bool,
+    /// Whether the agent knows the firewall's table, which then comes with that of the network.
+    pub has_firewall: bool,
     /// The last report on its ingress.
     pub ingress: Option<Arc<IngressReport>>,
     /// The last report on its part in the cluster network.
     pub network: Option<Arc<NetworkReport>>,
     routes_sent: Delivery,
     network_sent: Delivery,
+    firewall_sent: Delivery,
 }
 
 /// The updates of one round for one session.
@@ -45,11 +51,12 @@ pub struct Subscriber {
 pub struct TableUpdates {
     routes: Option<Delivery>,
     network: Option<Delivery>,
+    firewall: Option<Delivery>,
 }
 
 impl TableUpdates {
     pub(crate) fn is_empty(&self) -> bool {
-        self.routes.is_none() && self.network.is_none()
+        self.routes.is_none() && self.network.is_none() && self.firewall.is_none()
     }
 }
 
@@ -62,16 +69,21 @@ impl Subscriber {
         if let Some(update) = updates.network {
             self.network_sent = update;
         }
+        if let Some(update) = updates.firewall {
+            self.firewall_sent = update;
+        }
     }
 
     pub(crate) fn has_message(&self) -> bool {
-        self.routes_sent.has_part() || self.network_sent.has_part()
+        self.routes_sent.has_part() || self.network_sent.has_part() || self.firewall_sent.has_part()
     }
 
     /// Takes the next part of an update.
     pub fn next_message(&mut self) -> Option<MasterMessage> {
-        let of_network = self.network_sent.next_part().map(MasterMessage::Network);
-        of_network.or_else(|| self.routes_sent.next_part().map(MasterMessage::Routes))
+        let of_firewall = self.firewall_sent.next_part().map(MasterMessage::Firewall);
+        of_firewall
+            .or_else(|| self.network_sent.next_part().map(MasterMessage::Network))
+            .or_else(|| self.routes_sent.next_part().map(MasterMessage::Routes))
     }
 }
 
@@ -120,6 +132,7 @@ pub struct TableFeed {
     /// The apps that use the network namespace of another.
     guests: BTreeSet<AppId>,
     network: Publisher<NetworkRow>,
+    firewall: Publisher<FirewallRow>,
     routes: RouteVersions,
     /// For agents without an ingress of their own: only the published ports, and so no keys.
     ports: RouteVersions,
@@ -168,6 +181,7 @@ impl TableFeed {
         let mut changes = state.table_changes(&self.state, input.scope);
         changes.concerns_addresses |= is_due;
         changes.concerns_machines |= is_due;
+        changes.concerns_firewall |= self.firewall.version == 0;
         if self.had_key != input.has_key || self.state.trust.authority != state.trust.authority {
             changes.owners.extend(state.routes(input.scope).map(|route| Owner::App(route.app)));
         }
@@ -200,6 +214,10 @@ impl TableFeed {
         if self.state.ingress_pages != state.ingress_pages {
             self.routes.publisher.set("pages", state.page_table());
         }
+        if changes.concerns_firewall {
+            self.firewall.set(CLUSTER_SOURCE, state.firewall_table());
+        }
+        self.firewall.publish();
         self.network.publish();
         self.routes.publish(state.index);
         self.ports.publish(state.index);
@@ -237,20 +255,22 @@ impl TableFeed {
     }
 
     fn updates(&mut self, subscriber: &Subscriber) -> TableUpdates {
-        let Subscriber { takes_differences, ingress, network, routes_sent, network_sent } = subscriber;
+        let Subscriber { ingress, network, routes_sent, network_sent, .. } = subscriber;
+        let has_firewall = subscriber.has_firewall && network.is_some();
+        let firewall = has_firewall.then(|| self.firewall.update(&subscriber.firewall_sent)).flatten();
         let routes = ingress.as_ref().and_then(|report| {
             let table = if report.is_on_demand { &mut self.ports } else { &mut self.routes };
-            table.publisher.update(routes_sent, *takes_differences)
+            table.publisher.update(routes_sent)
         });
-        let network = network.as_ref().and_then(|_| self.network.update(network_sent, *takes_differences));
-        TableUpdates { routes, network }
+        let network = network.as_ref().and_then(|_| self.network.update(network_sent));
+        TableUpdates { routes, network, firewall }
     }
 }
 
 /// A machine that is not set up says why itself, and the others would only guess.
 fn with_unready(mut table: NetworkTable, reports: &NetworkReports) -> NetworkTable {
     let unready: BTreeSet<_> =
-        reports.values().filter(|report| !report.is_ready).filter_map(|report| report.key).cold_collect();
+        reports.values().filter(|report| !report.is_ready).filter_map(|report| report.key).collect();
     table.away.extend(
         table.machines.iter().filter(|machine| unready.contains(&machine.key)).map(|machine| machine.subnet),
     );

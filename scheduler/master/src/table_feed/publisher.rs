@@ -12,15 +12,6 @@ const PART_BYTES: usize = 256 * 1024;
 /// An agent that is more versions behind gets a snapshot.
 const VERSIONS_KEPT: u64 = 64;
 
-/// How an agent gets the latest version.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Encoding {
-    /// For agents of 0.4.
-    Whole,
-    /// The difference from a version, or a snapshot.
-    Since(Option<u64>),
-}
-
 pub(super) struct Publisher<R> {
     pub(super) table: Table<R>,
     /// 0 until the first is published.
@@ -28,7 +19,7 @@ pub(super) struct Publisher<R> {
     by_source: BTreeMap<String, BTreeSet<Arc<R>>>,
     history: BTreeMap<u64, Table<R>>,
     /// Sessions at the same version share one update.
-    encoded: BTreeMap<Encoding, Arc<[u8]>>,
+    encoded: BTreeMap<Option<u64>, Arc<[u8]>>,
 }
 
 impl<R> Default for Publisher<R> {
@@ -70,17 +61,14 @@ impl<R: Row + Clone> Publisher<R> {
 
     /// Returns the update that a session is to send next. One that is under way is finished first, or a slow agent would never
     /// get any while the table keeps changing.
-    pub(super) fn update(&mut self, last: &Delivery, takes_differences: bool) -> Option<Delivery> {
+    pub(super) fn update(&mut self, last: &Delivery) -> Option<Delivery> {
         if last.version == self.version || last.has_part() {
             return None;
         }
         let from = if mutants::is_enabled(Mutant::SkipDifference) { self.version - 1 } else { last.version };
         let base = self.history.contains_key(&last.version).then_some(last.version);
-        let encoding = if takes_differences { Encoding::Since(base) } else { Encoding::Whole };
-        let bytes = self.encoded.entry(encoding).or_insert_with(|| match encoding {
-            Encoding::Whole => self.table.to_json().into(),
-            Encoding::Since(base) => self.table.encode(base.zip(self.history.get(&from))).into(),
-        });
+        let encode = || self.table.encode(base.zip(self.history.get(&from))).into();
+        let bytes = self.encoded.entry(base).or_insert_with(encode);
         Some(Delivery { version: self.version, sending: Some((bytes.clone(), 0)) })
     }
 }

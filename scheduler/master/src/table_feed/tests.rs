@@ -25,21 +25,29 @@ fn replace(versions: &mut RouteVersions, table: RoutingTable, index: u64) {
 
 #[test]
 fn a_large_table_arrives_whole_before_the_next_and_an_equal_one_is_not_sent() {
+    // Addresses that compress badly.
+    let mut large = table(1..60_000);
+    for (n, backend) in large.routes[0].backends.iter_mut().enumerate() {
+        let noise = (n as u32).wrapping_mul(2_654_435_761);
+        backend.address =
+            SocketAddr::from((((n as u32) << 16 | noise >> 16).to_be_bytes(), (noise >> 5) as u16));
+    }
     let mut versions = RouteVersions::default();
-    replace(&mut versions, table(1..20_000), 10);
-    let mut sent = versions.publisher.update(&Delivery::default(), false).unwrap();
+    replace(&mut versions, large.clone(), 10);
+    let mut sent = versions.publisher.update(&Delivery::default()).unwrap();
     let mut parts = vec![sent.next_part().unwrap()];
     replace(&mut versions, table([1]), 20);
-    assert!(versions.publisher.update(&sent, false).is_none());
+    assert!(versions.publisher.update(&sent).is_none());
     parts.extend(std::iter::from_fn(|| sent.next_part()));
     assert!(parts.len() > 1 && parts.iter().position(|part| part.is_last) == Some(parts.len() - 1));
-    let json: Vec<u8> = parts.into_iter().flat_map(|part| part.json).collect();
-    assert!(serde_json::from_slice::<RoutingTable>(&json).unwrap() == table(1..20_000));
+    let mut replica = Replica::<RouteRow>::default();
+    let received = parts.iter().find_map(|part| replica.receive(part).unwrap());
+    assert!(received.unwrap().whole() == large);
 
-    let mut sent = versions.publisher.update(&sent, false).unwrap();
-    assert!(sent.next_part().is_some_and(|part| part.version == 2 && part.is_last));
+    let mut sent = versions.publisher.update(&sent).unwrap();
+    assert!(std::iter::from_fn(|| sent.next_part()).all(|part| part.version == 2));
     replace(&mut versions, table([1]), 30);
-    assert!(versions.publisher.update(&sent, false).is_none());
+    assert!(versions.publisher.update(&sent).is_none());
 }
 
 #[test]
@@ -49,7 +57,7 @@ fn only_a_new_agent_and_one_that_is_far_behind_get_a_snapshot() {
     let mut sent = Delivery::default();
     for (changes, is_snapshot) in [(1, true), (10, false), (100, true), (1, false)] {
         (1..=changes).for_each(|port| replace(&mut versions, table([port]), 1));
-        sent = versions.publisher.update(&sent, true).unwrap();
+        sent = versions.publisher.update(&sent).unwrap();
         let part = sent.next_part().unwrap();
         assert_eq!(replica.receive(&part).unwrap().unwrap().whole(), table([changes]));
         assert_eq!(Replica::<RouteRow>::default().receive(&part).is_ok(), is_snapshot);

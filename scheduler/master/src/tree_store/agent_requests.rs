@@ -3,9 +3,7 @@
 use base::ids::{AgentId, TreeKey};
 use base::time::Timestamp;
 use state::{Command, SaveFailure, State, StoreCommand};
-use transfer::{
-    AgentCall, StoreCall, StoreRequest, TransferBody, TransferError, TransferResult, TreeSources,
-};
+use transfer::{StoreRequest, TransferBody, TransferError, TransferResult, TreeSources};
 
 use super::delivery::deliver;
 use super::saved_files;
@@ -34,18 +32,13 @@ pub(crate) async fn answer(
             }
             Ok(TransferBody::json(&TreeSources { key: key.clone(), sources: sources(&state, key, agent) }))
         }
-        StoreRequest::Deliver { key, .. } | StoreRequest::Read { key, .. }
-            if !cluster.state().store.trees.contains_key(&key) =>
-        {
+        StoreRequest::Deliver { key, .. } if !cluster.state().store.trees.contains_key(&key) => {
             Err(TransferError::NotFound("the cluster does not have it".to_owned()))
         }
         StoreRequest::Deliver { key, source } => {
             let holders =
                 source.clone().map_or_else(|| sources(&cluster.state(), &key, agent), |only| vec![only]);
             deliver(cluster, &key, agent, &holders, source.as_ref(), body).await
-        }
-        StoreRequest::Read { key, source, part } => {
-            cluster.read_to_relay(&source, AgentCall::Store(key, StoreCall::Read(part)), body).await
         }
         StoreRequest::Doubt { key, source } => {
             let record = cluster.state().store.trees.get(&key).cloned();

@@ -56,7 +56,7 @@ pub(super) async fn save(cluster: &MasterContext, agent: &AgentId, request: Save
 /// Returns the command for those tasks of a request that the agent still has.
 fn describe(state: &State, agent: &AgentId, request: SaveRequest) -> Option<SaveTree> {
     let SaveRequest { key, bytes, tasks, paths, is_checkpoint, extends, is_doubtful } = request;
-    let is_doubtful = is_doubtful && state.feature_level().since_0_6();
+
     let run = state.runs.get(tasks.first()?.run()?).filter(|run| run.job.id.path() == key.group.as_str())?;
     let describe_task = |id: &TaskId| {
         let task = state.tasks.get(id).filter(|task| task.agent == *agent)?;
@@ -85,7 +85,7 @@ fn describe(state: &State, agent: &AgentId, request: SaveRequest) -> Option<Save
 fn other_holders(cluster: &MasterContext, state: &State, key: &TreeKey, first: &AgentId) -> Vec<AgentId> {
     let address = |id: &AgentId| state.agents.get(id).map(|agent| agent.info.ip);
     let mut others = state.holder_candidates(key, cluster.observed_conditions().of_agents());
-    others.retain(|id| id != first && state.agents[id].can_save_files());
+    others.retain(|id| id != first);
     others.sort_by_key(|id| address(id) == address(first));
     others
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::backoff::Backoff;
-use base::cold::ColdCollect;
 use base::ids::{AgentId, TreeKey};
 use state::{Command, State, StoreCommand, TreeRecord};
 use system::clock;
@@ -84,7 +83,7 @@ async fn keep_copies(cluster: &Arc<MasterContext>, term: u64) {
                 .count();
             let has_changed = std::mem::replace(&mut known_agents, agents) != agents;
             let due = state.trees_to_replicate(clock::now());
-            let is_due: BTreeSet<&TreeKey> = due.iter().copied().cold_collect();
+            let is_due: BTreeSet<&TreeKey> = due.iter().copied().collect();
             attempts.retain(|key, _| !has_changed && is_due.contains(key));
             for key in due {
                 if running.len() >= COPIES_MAX {

@@ -46,11 +46,7 @@ pub async fn offer_within(
     cluster.wait_for_agents().await;
     let (wanted, candidates, lenders) = {
         let (state, conditions) = (cluster.state(), cluster.observed_conditions());
-        if !state.feature_level().since_0_4() {
-            return Err(TransferError::Conflict(
-                "Uploads need masters of 0.4 or later: upgrade all of them".to_owned(),
-            ));
-        }
+
         let related = related_trees(&state.store, key, token_group);
         let lenders: Vec<GroupId> =
             related.iter().map(|other| other.group.clone()).filter(|group| *group != key.group).collect();
@@ -59,7 +55,7 @@ pub async fn offer_within(
         (state.wanted_copies().all, state.holder_candidates(near, conditions.of_agents()), lenders)
     };
     if wanted == 0 {
-        let reason = "No agent can store files: start one of 0.4 or later that runs real tasks";
+        let reason = "No agent can store files: start one that runs real tasks";
         return Err(TransferError::Conflict(reason.to_owned()));
     }
     let (mut offered, mut errors, mut untried) = (OfferedTree::default(), Vec::new(), candidates.as_slice());
@@ -94,8 +90,8 @@ async fn offer_to(
 ) -> TransferResult<Vec<u32>> {
     if !lenders.is_empty() {
         let borrow = StoreCall::Borrow { lenders: lenders.to_vec() };
-        let _older_agents_get_all_blocks =
-            holders::call(cluster, agent, key, borrow, manifest.clone().into()).await;
+        // An agent that could not borrow asks for all blocks.
+        let _is_optional = holders::call(cluster, agent, key, borrow, manifest.clone().into()).await;
     }
     let answer = holders::call(cluster, agent, key, StoreCall::Offer, manifest.into()).await?;
     Ok(answer.into_json(MANIFEST_BYTES_MAX).await?)

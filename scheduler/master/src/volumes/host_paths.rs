@@ -9,7 +9,6 @@ use std::path::Path;
 use base::ids::AgentId;
 use spec::task::host_paths::{HostPathObstacle, HostPlace, is_of_system, overlap};
 use spec::task::volumes::VolumeKey;
-use state::feasibility::speaks;
 use state::{
     Command, HostPathNote, Outcome, State, VolumeClaim, VolumeCommand, VolumeStep, VolumeTransferKind,
 };
@@ -24,8 +23,8 @@ const ANSWER_BYTES_MAX: usize = 1024;
 
 /// Whether an agent, and all masters, can handle the directories of anchors.
 pub(super) fn are_known_to(state: &State, agent: &AgentId) -> bool {
-    state.feature_level().reads_0_8()
-        && state.agents.get(agent).is_some_and(|agent| speaks(&agent.info.version, HOST_PATHS_SINCE))
+    state.feature_level().reads_newest()
+        && state.agents.get(agent).is_some_and(|agent| agent.info.protocol() >= HOST_PATHS_SINCE)
 }
 
 /// Links the anchors among these claims to their directories, and notes which have an obstacle.

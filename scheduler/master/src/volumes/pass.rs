@@ -2,13 +2,10 @@
 
 use base::ids::InstanceId;
 use spec::task::volumes::VolumeKey;
-use state::feasibility::speaks;
 use transfer::{AgentCall, TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
 
 use crate::context::Pipe;
 
-/// The first version of the protocol with compressed blocks.
-const COMPRESSION_SINCE: u16 = 11;
 const ANSWER_BYTES_MAX: usize = 64;
 
 /// Makes `target` equal to `source`: exactly if `is_last`, and otherwise as far as a task that writes allows. Both agents check that
@@ -33,10 +30,7 @@ pub(super) async fn copy_volumes(
         Err(TransferError::NoSpace(_)) => compare(used_bytes(pipe, &source).await?).await?,
         needed => needed?,
     };
-    let (read, write) = match compresses(pipe) {
-        true => (VolumeAction::ReadCompressed, VolumeAction::WriteCompressed { pass, is_last }),
-        false => (VolumeAction::ReadBlocks, VolumeAction::WriteBlocks { pass, is_last }),
-    };
+    let (read, write) = (VolumeAction::ReadCompressed, VolumeAction::WriteCompressed { pass, is_last });
     pipe.run(call(&source, read), needed, call(&target, write)).await.map(drop)
 }
 
@@ -45,12 +39,4 @@ async fn used_bytes(pipe: &Pipe<'_>, source: &VolumeKey) -> TransferResult<Optio
     let answer = pipe.cluster.call_naming(pipe.from, &AgentCall::MeasureVolumes, keys).await?;
     let [bytes]: [Option<u64>; 1] = answer.into_json(ANSWER_BYTES_MAX).await?;
     Ok(bytes)
-}
-
-/// Whether both ends know compressed blocks.
-pub(super) fn compresses(pipe: &Pipe<'_>) -> bool {
-    let state = pipe.cluster.state();
-    [pipe.from, pipe.to]
-        .iter()
-        .all(|id| state.agents.get(*id).is_some_and(|agent| speaks(&agent.info.version, COMPRESSION_SINCE)))
 }

@@ -8,7 +8,6 @@ use base::ids::{AgentId, TreeId};
 use base::time::Timestamp;
 use diagnosis::measured::volume_copies::{SetAsideCopy, set_aside_copies};
 use serde::de::DeserializeOwned;
-use state::feasibility::speaks;
 use state::{Command, MirrorSnapshot, MirrorStep, VolumeClaim, VolumeCopy};
 use system::clock;
 use tokio::time::sleep;
@@ -19,11 +18,10 @@ use transfer::{
 
 use super::host_paths::link_host_paths;
 use super::mirror_plan::MirrorJob;
-use super::pass::{compresses, copy_volumes};
+use super::pass::copy_volumes;
 use super::served::{STALL_MAX, ServedTransfer, refused, target_of};
 use crate::context::{MasterContext, Pipe};
 
-const PROTOCOL_OF_0_7: u16 = 12;
 const ANSWER_BYTES_MAX: usize = 1024;
 /// Attempts that find an agent unavailable before that is reported, with the time between them.
 const ATTEMPTS: u32 = 5;
@@ -62,18 +60,11 @@ async fn attempt(cluster: &MasterContext, job: &MirrorJob) -> TransferResult<Mir
     Ok(MirrorSnapshot { copy, taken_at, sent_bytes: update.sent_bytes, pause_millis: update.pause_millis })
 }
 
-/// Whether the target knows the calls of 0.7, and will not be rolled back to a release that cannot replay its journal.
-fn target_is_of_0_7(pipe: &Pipe<'_>) -> bool {
-    let state = pipe.cluster.state();
-    state.feature_level().since_0_7()
-        && state.agents.get(pipe.to).is_some_and(|agent| speaks(&agent.info.version, PROTOCOL_OF_0_7))
-}
-
 /// Lets a new mirror begin with a copy that its machine still has, and that is only waiting to be deleted.
 async fn offer_earlier_copies(pipe: &Pipe<'_>, claims: &[VolumeClaim], mirror: &VolumeCopy) {
     let is_new = |claim: &&VolumeClaim| claim.copies.mirror.complete_copy() != Some(mirror);
     let new = Vec::from_iter(claims.iter().filter(is_new));
-    if new.is_empty() || !target_is_of_0_7(pipe) {
+    if new.is_empty() {
         return;
     }
 
@@ -97,10 +88,7 @@ async fn offer_earlier_copies(pipe: &Pipe<'_>, claims: &[VolumeClaim], mirror: &
 }
 
 /// Creates or updates the mirrors at the end of `pipe`. If it fails or is dropped, they have their last snapshot or the new one.
-async fn update_mirror(pipe: &Pipe<'_>, mut request: MirrorRequest) -> TransferResult<MirrorUpdate> {
-    // 0.5 could not replay a journal of pages after a rollback.
-    request.is_compact = compresses(pipe) && pipe.cluster.state().feature_level().since_0_6();
-    request.takes_moves = request.is_compact && target_is_of_0_7(pipe);
+async fn update_mirror(pipe: &Pipe<'_>, request: MirrorRequest) -> TransferResult<MirrorUpdate> {
     let mut copied = 0;
     for volume in &request.volumes {
         copied += agree_on_baseline(pipe, volume).await?;
@@ -151,8 +139,8 @@ fn request(claims: &[VolumeClaim], mirror: &VolumeCopy, pause_millis: u32) -> Mi
         volumes: claims.iter().map(volume).collect(),
         pause_millis_max: pause_millis.into(),
         stopped: None,
-        is_compact: false,
-        takes_moves: false,
+        is_compact: true,
+        takes_moves: true,
     }
 }
 

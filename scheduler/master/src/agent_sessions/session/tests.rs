@@ -15,6 +15,11 @@ use super::*;
 
 const TERM: u64 = 3;
 
+/// Returns the description of the agent `a` as a leader records it.
+fn recorded_info() -> AgentInfo {
+    AgentInfo { recorded_protocol: spec::wire::VERSION, ..fixture::info("a", "") }
+}
+
 /// A leader with one agent, `a`, that has a task.
 struct TestLeader {
     state: State,
@@ -28,6 +33,7 @@ impl TestLeader {
     fn new() -> Self {
         let mut state = fixture::cluster(&[("a", "")]);
         (state.cluster_id, state.index) = (Uuid::from_u128(1), 40);
+        Arc::make_mut(state.agents.get_mut(&AgentId::new("a")).unwrap()).info = Arc::new(recorded_info());
         let app = fixture::add_app(&mut state, fixture::app("/web", json!({})));
         let task = fixture::add_task(&mut state, &app, &AgentId::new("a"), &[]);
         let leadership = Leadership { term: TERM, leading: true, ..Leadership::default() };
@@ -343,7 +349,8 @@ fn a_follower_redirects_agents_of_newer_protocol_versions() {
     assert_eq!(deposed.ended(), Some(&CommandError::NotLeader.into()));
     master.answer(&mut late, Err(CommandError::NotLeader));
     assert_eq!(master.sent(&mut late), [redirect(TERM + 1)]);
-    for (protocol, messages) in [(VERSION, vec![redirect(TERM + 1)]), (VERSION_MIN, vec![])] {
+    for (protocol, messages) in [(VERSION, vec![redirect(TERM + 1)]), (VERSION_MIN, vec![redirect(TERM + 1)])]
+    {
         let AgentMessage::Hello(mut hello) = hello(None, vec![]) else { panic!("not an opening") };
         hello.protocol = protocol;
         let mut session = master.open(AgentMessage::Hello(hello));
@@ -356,16 +363,18 @@ fn a_follower_redirects_agents_of_newer_protocol_versions() {
 fn an_agent_registers_again_when_the_last_master_can_read_its_description() {
     let mut master = TestLeader::new();
     let older = state::testing::master_fixture::info("m2");
-    let older = MasterInfo { version: "0.2.0".to_owned(), ..older };
+    let older = MasterInfo { version: "0.7.0+level.19".to_owned(), ..older };
+    Arc::make_mut(master.state.agents.get_mut(&AgentId::new("a")).unwrap()).info =
+        Arc::new(fixture::info("a", ""));
     let set_master = |state: &mut State, info: MasterInfo| {
         let entry = MasterEntry { info, ..state::testing::master_fixture::entry(2, "m2") };
         state.masters.insert(entry.id, Arc::new(entry));
         (master_addresses::masters_message(state).unwrap(), state.feature_level())
     };
     let (masters, level) = set_master(&mut master.state, older.clone());
-    let AgentMessage::Hello(mut with_ports) = hello(Some("a"), vec![]) else { panic!("no hello") };
-    with_ports.info.fixed_ports = vec![(80, 80)];
-    let mut sessions = [AgentMessage::Hello(with_ports), hello(Some("a"), vec![])].map(|first| {
+    let AgentMessage::Hello(mut behind_nat) = hello(Some("a"), vec![]) else { panic!("no hello") };
+    behind_nat.info.outside.source_ip = Some([192, 0, 2, 9].into());
+    let mut sessions = [AgentMessage::Hello(behind_nat), hello(Some("a"), vec![])].map(|first| {
         let mut session = master.open(first);
         session.next_request();
         session.on_earlier_session(Ok(()));
@@ -453,7 +462,7 @@ fn an_agent_id_belongs_to_the_key_that_has_registered_it() {
     let mut master = TestLeader::new();
     let (own, other) = (KeyId([1; 16]), KeyId([2; 16]));
     let agent = Arc::make_mut(master.state.agents.get_mut(&AgentId::new("a")).unwrap());
-    agent.info = Arc::new(AgentInfo { key: Some(own), ..fixture::info("a", "") });
+    agent.info = Arc::new(AgentInfo { key: Some(own), ..recorded_info() });
     let with_key = |key| {
         let AgentMessage::Hello(mut hello) = hello(Some("a"), vec![]) else { panic!("no hello") };
         hello.info.key = key;

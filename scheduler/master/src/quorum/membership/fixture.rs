@@ -29,7 +29,7 @@ pub(super) struct MembershipFixture {
     pub(super) of_other_cluster: BTreeSet<u64>,
     pub(super) disks: BTreeMap<MasterId, DiskSpace>,
     pub(super) commit_times: BTreeMap<MasterId, Duration>,
-    info: MasterInfo,
+    pub(super) info: MasterInfo,
 }
 
 impl MembershipFixture {

@@ -73,17 +73,14 @@ pub fn plan(
 }
 
 /// Returns commands for the members whose record in the state is missing or outdated. The record of a master that
-/// was started with an old program stays as it is: the master can no longer follow the log, and a lower feature level
-/// would have the others leave out of their snapshots what older masters do not know.
+/// was started with an old program stays as it is: the master can no longer follow the log, and the level never falls.
 fn info_updates<'a>(view: &'a MembershipView<'_>) -> impl Iterator<Item = MembershipAction> + 'a {
     let own = (view.own_id, view.info);
     let heard = view.heard.iter().map(|(id, info)| (*id, info)).filter(move |(id, _)| *id != own.0);
     let level = view.state.feature_level();
     let is_news = move |(id, info): &(u64, &MasterInfo)| {
         let is_changed = |entry: &MasterEntry| entry.info != **info && info.feature_level() >= level;
-        view.is_member(*id)
-            && info.feature_level().released().is_ok()
-            && view.entry(*id).is_none_or(is_changed)
+        view.is_member(*id) && info.feature_level().is_supported() && view.entry(*id).is_none_or(is_changed)
     };
     std::iter::once(own).chain(heard).filter(is_news).map(|(id, info)| {
         MembershipAction::Propose(Box::new(Command::SetMaster { id: MasterId(id), info: info.clone() }))
@@ -141,10 +138,6 @@ mod tests {
         group.view(|view| plan(view, &mut MembershipTracker::default(), Duration::ZERO))
     }
 
-    fn set(id: u64, name: &str) -> MembershipAction {
-        MembershipAction::Propose(Box::new(Command::SetMaster { id: MasterId(id), info: info(name) }))
-    }
-
     #[test]
     fn learners_vote_when_they_have_caught_up() {
         let promote =
@@ -198,26 +191,30 @@ mod tests {
 
     #[test]
     fn addresses_are_kept_true() {
+        let info = |name: &str| MasterInfo { version: MasterInfo::own_version(), ..info(name) };
+        let set = |id, name: &str| {
+            MembershipAction::Propose(Box::new(Command::SetMaster { id: MasterId(id), info: info(name) }))
+        };
         let mut group = MembershipFixture::new(&[1, 2], &[]).named(2, "old");
         group.heard.insert(2, info("new"));
         // Addresses of masters that are not members are ignored, and none is set twice.
         group.heard.insert(9, info("m9"));
         assert_eq!(planned(&group), vec![set(2, "new")]);
         group.state.masters.remove(&MasterId(1));
+        group.info = info("m1");
         assert_eq!(planned(&group), vec![set(1, "m1"), set(2, "new")]);
     }
 
     #[test]
-    fn an_old_program_does_not_lower_the_feature_level() {
+    fn a_program_before_the_last_release_is_not_recorded() {
         let mut group = MembershipFixture::new(&[1, 2], &[]);
         let of_level = |level: u8| MasterInfo { version: format!("1+level.{level}"), ..info("m2") };
-        // No release had level 9.
-        for level in [1, 9] {
+        for level in [1, 9, 18] {
             group.heard.insert(2, of_level(level));
             assert_eq!(planned(&group), vec![]);
         }
-        group.heard.insert(2, of_level(3));
-        let set = Command::SetMaster { id: MasterId(2), info: of_level(3) };
+        group.heard.insert(2, of_level(19));
+        let set = Command::SetMaster { id: MasterId(2), info: of_level(19) };
         assert_eq!(planned(&group), vec![MembershipAction::Propose(Box::new(set))]);
     }
 

@@ -14,7 +14,6 @@ use super::view::MembershipView;
 /// Checks whether a master may join. A master that got an id before gets the same one again, unless it has
 /// had a log since: a member must never forget its votes.
 pub fn may_join(view: &MembershipView<'_>, info: &MasterInfo, ticket: Uuid) -> Result<(), String> {
-    info.feature_level().released().map_err(|refusal| refusal.to_string())?;
     view.state.check_level_of(info).map_err(|refusal| refusal.to_string())?;
     for entry in view.state.masters.values() {
         let id = entry.id.0;
@@ -62,7 +61,7 @@ fn check_rest_address(view: &MembershipView<'_>, info: &MasterInfo) -> Result<()
 
 /// Returns the id of an earlier master with the name of the new one, if the earlier one has no vote: it is removed in favour of
 /// the new one.
-pub fn earlier_member(view: &MembershipView<'_>, info: &MasterInfo, ticket: Uuid) -> Option<u64> {
+pub(crate) fn earlier_member(view: &MembershipView<'_>, info: &MasterInfo, ticket: Uuid) -> Option<u64> {
     let mut masters = view.state.masters.values();
     let earlier = masters
         .find(|entry| entry.info.name == info.name && entry.ticket != ticket && !view.is_voter(entry.id.0));
@@ -141,14 +140,6 @@ mod tests {
 
     use super::*;
     use crate::quorum::membership::fixture::{MembershipFixture, joiner};
-
-    #[test]
-    fn a_development_build_may_not_join_also_beside_older_masters() {
-        let info = MasterInfo { version: "0.3.0+level.14".to_owned(), ..joiner("m9") };
-        let refused =
-            MembershipFixture::new(&[1], &[]).view(|view| may_join(view, &info, Uuid::from_u128(99)));
-        assert!(refused.unwrap_err().contains("to 0.3.0 first"));
-    }
 
     #[test]
     fn only_a_new_or_unreachable_name_may_join() {

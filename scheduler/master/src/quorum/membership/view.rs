@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::cold::ColdCollect;
 use base::ids::MasterId;
 use consensus::{CommitStats, LoopStats, MemberProgress, RaftStatus};
 use diagnosis::measured::master_status::{self, LogStats, MasterRole, MasterStatus};
@@ -30,8 +29,7 @@ pub struct MembershipView<'a> {
     pub of_other_cluster: &'a BTreeSet<u64>,
     /// The space that the disks of the masters have left, as far as it is known.
     pub disks: &'a BTreeMap<MasterId, DiskSpace>,
-    /// How long the disks of the masters take for a commit, as far as it is known. Masters before 0.3 do not say
-    /// it.
+    /// How long the disks of the masters take for a commit, as far as it is known.
     pub commit_times: &'a BTreeMap<MasterId, Duration>,
 }
 
@@ -102,7 +100,7 @@ impl<'a> MembershipView<'a> {
 /// Lists every master that the state or the group knows, by id.
 pub(super) fn list_masters(view: &MembershipView<'_>) -> Vec<MasterStatus> {
     let members = &view.status.members;
-    let mut all: BTreeSet<u64> = view.state.masters.keys().map(|id| id.0).cold_collect();
+    let mut all: BTreeSet<u64> = view.state.masters.keys().map(|id| id.0).collect();
     all.extend(members.voters.iter().chain(&members.outgoing).chain(&members.learners));
     all.into_iter().map(|id| status(view, id)).collect()
 }

@@ -2,8 +2,8 @@
 //! before there is one. Kept in memory only, because each new connection announces them again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use state::MasterInfo;
 use tokio::sync::Notify;
 
@@ -40,7 +40,7 @@ impl AddressBook {
 
     /// Records whether a master of another cluster answers at the address of a master.
     pub(super) fn set_of_other_cluster(&self, id: u64, is_of_other_cluster: bool) {
-        let mut of_other_cluster = self.of_other_cluster.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut of_other_cluster = self.of_other_cluster.lock();
         if is_of_other_cluster {
             of_other_cluster.insert(id);
         } else {
@@ -50,7 +50,7 @@ impl AddressBook {
 
     /// Returns the masters at whose address a master of another cluster has answered last.
     pub(crate) fn of_other_cluster(&self) -> BTreeSet<u64> {
-        self.of_other_cluster.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.of_other_cluster.lock().clone()
     }
 
     /// Resolves when a master announces something new.
@@ -59,7 +59,7 @@ impl AddressBook {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, MasterInfo>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heard.lock()
     }
 }
 

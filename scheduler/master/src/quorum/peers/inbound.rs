@@ -4,13 +4,14 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::ids::MasterId;
 use consensus::{RaftMembers, RaftStatus};
 use identity::NodeStream;
+use parking_lot::{Mutex, MutexGuard};
 use state::{MasterInfo, State};
 use system::clock;
 use tokio::time::Instant;
@@ -78,6 +79,13 @@ impl Peers {
                 return connection.writer.reply(&PeerReply::Refused(refusal), wire::VERSION).await;
             }
         };
+        if !hello.info().feature_level().is_supported() {
+            let refusal = PeerRefusal::Reason(base::releases::too_old("this master"));
+            if self.inbound.may_log_refusal(0) {
+                info!(%address, "master refused: {}", base::releases::too_old("it"));
+            }
+            return connection.writer.reply(&PeerReply::Refused(refusal), version).await;
+        }
         let reply = match hello {
             PeerHello::Member { who, purpose } => {
                 return self.handle_member(who, address, purpose, connection, version).await;
@@ -337,7 +345,7 @@ impl InboundConnections {
 
     /// Returns whether a refused master is logged now, and takes note of it.
     fn may_log_refusal(&self, from: u64) -> bool {
-        let mut logged = self.refusals_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.refusals_logged.lock();
         logged.retain(|_, at| at.elapsed() < LOG_SAME_REFUSED_PAUSE);
         let is_due =
             !logged.contains_key(&from) && logged.values().all(|at| at.elapsed() >= LOG_REFUSED_PAUSE);
@@ -348,7 +356,7 @@ impl InboundConnections {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, Vec<(PeerRequest, InboundConnection)>>> {
-        self.by_master.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_master.lock()
     }
 }
 

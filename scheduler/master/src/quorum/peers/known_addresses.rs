@@ -2,9 +2,9 @@
 //! that has joined a group once knows its id. So a member is heard only from an address that is known to be its own.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 
 use base::ids::MasterId;
+use parking_lot::Mutex;
 use state::State;
 
 /// Addresses that are known from elsewhere than the replicated state.
@@ -28,7 +28,7 @@ impl KnownAddresses {
 
     /// Records the leader's address, as a known master has named it.
     pub(super) fn set_leader(&self, address: IpAddr) {
-        *self.leader.lock().unwrap_or_else(PoisonError::into_inner) = Some(address);
+        *self.leader.lock() = Some(address);
     }
 
     /// Returns whether `address` can be that of the master `id`. It has to be the address that the state records for this master,
@@ -51,7 +51,7 @@ impl KnownAddresses {
 
     /// Returns whether an operator or a known master has named this address.
     pub(super) fn is_named(&self, address: IpAddr) -> bool {
-        let leader = *self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        let leader = *self.leader.lock();
         self.contacts.iter().map(SocketAddr::ip).chain(leader).any(|known| is_same_host(known, address))
     }
 }

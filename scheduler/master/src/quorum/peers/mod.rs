@@ -29,7 +29,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use base::cold::ColdCollect;
 use base::ids::MasterId;
 use consensus::{RaftHandle, RaftStatus};
 use spec::wire::Fence;
@@ -190,7 +189,7 @@ impl Peers {
     pub(crate) fn other_masters(&self) -> BTreeSet<u64> {
         let members = self.log.status().borrow().members.clone();
         let state = self.cluster.state();
-        let mut others: BTreeSet<u64> = state.masters.keys().map(|id| id.0).cold_collect();
+        let mut others: BTreeSet<u64> = state.masters.keys().map(|id| id.0).collect();
         others.extend(members.voters.iter().chain(&members.outgoing).chain(&members.learners));
         others.extend(self.addresses.all().into_keys());
         others.retain(|id| *id != self.local.id && !inbound::was_removed(*id, &state, &members));

@@ -7,13 +7,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use consensus::{DeliveryReport, Message, RaftHandle, SnapshotChunks, Transport};
 use identity::stream::WriteHalf;
+use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message as _;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
@@ -141,7 +142,7 @@ impl SendQueue {
     }
 
     fn buffer(&self) -> MutexGuard<'_, SocketBuffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock()
     }
 
     fn report_dropped(&self) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use base::time::Timestamp;
 use consensus::Message;
 use protobuf::Message as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use state::MasterInfo;
 use system::disk_space::DiskSpace;
 use uuid::Uuid;
@@ -62,13 +62,13 @@ pub enum PeerRequest {
     /// Get the commit index that a majority has confirmed.
     ReadIndex,
     /// Get [`PeerReply::Leaving`] if the receiver has sent [`PeerRequest::Leave`], else
-    /// [`PeerReply::Welcome`]. Masters before 0.3 close the connection.
+    /// [`PeerReply::Welcome`].
     ConfirmLeave,
-    /// Get [`PeerReply::Disk`]. Masters before 0.3 close the connection.
+    /// Get [`PeerReply::Disk`].
     Disk,
-    /// Get the load history after this time, in chunks like a snapshot. Masters before 0.5 close the connection.
+    /// Get the load history after this time, in chunks like a snapshot.
     Load(Timestamp),
-    /// Get [`PeerReply::DnsAnswers`] if the receiver has applied the log up to this index. Masters before 0.7 close the connection.
+    /// Get [`PeerReply::DnsAnswers`] if the receiver has applied the log up to this index.
     DnsAnswers(u64),
 }
 
@@ -123,21 +123,11 @@ pub struct DiskReport {
     /// How long the disk takes for a commit at present, if that is known.
     pub commit_time: Option<Duration>,
     /// The time of the cluster, if the master leads.
-    #[serde(deserialize_with = "default_if_absent")]
     pub(crate) cluster_time: Option<Timestamp>,
     /// Whether the master does not reach the REST API of the leader.
-    #[serde(deserialize_with = "default_if_absent")]
     pub cannot_proxy: bool,
-    /// What the clock of its machine shows. Masters before 0.5 do not say it.
-    #[serde(deserialize_with = "default_if_absent")]
+    /// What the clock of its machine shows.
     pub(crate) machine_time: Option<Timestamp>,
-}
-
-/// Reads one of the last fields of a reply. Masters that do not know it yet end the reply before it.
-fn default_if_absent<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(
-    reply: D,
-) -> Result<T, D::Error> {
-    Ok(T::deserialize(reply).unwrap_or_default())
 }
 
 /// Why a master is refused.
@@ -156,11 +146,11 @@ pub enum PeerRefusal {
     #[error("{0}")]
     Reason(String),
     /// The leader cannot connect to the master that wants to join. This may pass, so the master asks again for a
-    /// while. Earlier versions cannot read this refusal, and ask again as well.
+    /// while.
     #[error("{0}")]
     Unreachable(String),
     /// The sender is of another group, and this cluster has been restored or recovered. If the sender is of the same
-    /// cluster, it is an old master. Earlier versions cannot read this refusal, and go on as if there was no answer.
+    /// cluster, it is an old master.
     #[error(
         "the cluster was restored or recovered meanwhile and goes on in epoch {epoch} without this master: stop it and \
          empty its --data-dir. To take part again it joins as new, with --join"

@@ -117,13 +117,6 @@ fn later_requests_and_replies_keep_their_numbers() {
     };
     let reply = PeerReply::Disk(DiskReport { machine_time: Some(Timestamp::from_millis(8)), ..report });
     assert_eq!(postcard::to_allocvec(&reply).unwrap(), [10, 4, 3, 2, 1, 1, 6, 5, 1, 7, 1, 1, 8]);
-    // Masters that do not know the last fields yet.
-    let read = wire::decode_reply(&[1, 0, 10, 4, 3, 2, 1, 1, 6, 5, 1, 7, 1]).unwrap();
-    assert_eq!(read, PeerReply::Disk(report));
-    let read = wire::decode_reply(&[1, 0, 10, 4, 3, 2, 1, 1, 6, 5, 1, 7]).unwrap();
-    assert_eq!(read, PeerReply::Disk(DiskReport { cannot_proxy: false, ..report }));
-    let read = wire::decode_reply(&[1, 0, 10, 4, 3, 2, 1, 1, 6, 5]).unwrap();
-    assert_eq!(read, PeerReply::Disk(DiskReport { cluster_time: None, cannot_proxy: false, ..report }));
     assert_eq!(postcard::to_allocvec(&PeerRefusal::Unreachable(String::new())).unwrap(), [5, 0]);
 }
 

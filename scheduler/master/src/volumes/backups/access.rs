@@ -59,17 +59,6 @@ pub enum RestoreMode {
 
 /// Turns the two files of a cluster's snapshot into a backup and keys for [`crate::recovery::restore`]. That cluster restores its
 /// data from `target`: the latest, or with `is_pinned` that of the snapshot's time.
-pub fn recovered_cluster(
-    snapshot: &BackupSnapshot,
-    files: [Vec<u8>; 2],
-    target: BackupTarget,
-    password: &str,
-    is_pinned: bool,
-) -> io::Result<(Vec<u8>, ClusterKeys)> {
-    restored_cluster(snapshot, files, target, password, is_pinned, RestoreMode::LostCluster)
-}
-
-/// Like [`recovered_cluster`], in any mode.
 pub fn restored_cluster(
     snapshot: &BackupSnapshot,
     [state, sealed_keys]: [Vec<u8>; 2],

@@ -17,7 +17,6 @@ use spec::backups::{BackupSnapshot, BackupTarget};
 use spec::limits::BACKUP_STALL_SECONDS;
 use spec::task::volumes::VolumeKey;
 use spec::wire::Fence;
-use state::feasibility::speaks;
 use state::{BackupCommand, BackupSettings, Command};
 use system::clock;
 use tokio::sync::OnceCell;
@@ -40,8 +39,6 @@ const STALL_MAX: Duration = Duration::from_secs(BACKUP_STALL_SECONDS);
 /// How long an agent tries to reach the repository before the next one tries too, and how many do.
 const HEAD_START: Duration = Duration::from_secs(1);
 const TRIED_AGENTS_MAX: usize = 32;
-/// The first version of the protocol with [`BackupAction::Redate`].
-const REDATE_SINCE: u16 = 12;
 
 /// What the state keeps encrypted. The password itself is kept nowhere.
 #[derive(Debug, Serialize, Deserialize)]
@@ -72,9 +69,7 @@ pub(super) fn cluster_keys(cluster: &MasterContext) -> TransferResult<ClusterKey
 /// Returns the agents that can work with a repository, at least one.
 pub(super) fn workers(cluster: &MasterContext) -> TransferResult<Vec<AgentId>> {
     let agents = Some(backup_workers(&cluster.state(), &cluster.observed_conditions()));
-    agents
-        .filter(|agents| !agents.is_empty())
-        .ok_or_else(|| refused("backups need a connected agent of version 0.5 or later"))
+    agents.filter(|agents| !agents.is_empty()).ok_or_else(|| refused("backups need a connected agent"))
 }
 
 /// The repository of a cluster, as its leader uses it.
@@ -155,14 +150,7 @@ impl RemoteRepository {
             return Ok(());
         };
 
-        let (state, agent) = (self.cluster.state(), self.reaching_worker().await?);
-        let can_redate =
-            state.agents.get(&agent).is_some_and(|agent| speaks(&agent.info.version, REDATE_SINCE));
-        if !can_redate || !state.feature_level().since_0_7() {
-            return Err(refused(format!(
-                "a backup is dated {latest}, so none is deleted until version 0.7 runs on all machines and corrects that"
-            )));
-        }
+        let agent = self.reaching_worker().await?;
 
         let ahead_millis = latest.millis_since(clock::now());
         self.cluster
@@ -226,8 +214,8 @@ impl RemoteRepository {
 
     async fn call(&self, agent: &AgentId, action: BackupAction, body: Vec<u8>) -> TransferResult {
         let state = self.cluster.state();
-        if !state.agents.get(agent).is_some_and(|agent| agent.can_back_up()) {
-            return Err(refused("the agent is lost, or older than version 0.5"));
+        if !state.agents.get(agent).is_some_and(|agent| agent.can_hold_trees()) {
+            return Err(refused("the agent is lost"));
         }
         let origin = self.origin();
         let call = BackupCall { target: self.secrets.target.clone(), origin, at: clock::now(), action };

@@ -1,4 +1,9 @@
 //! Decides what the leader tells agents about the copies of volumes that are set aside. Pure.
+//!
+//! The state may be older than the disks, after a restore, so a copy that it doesn't name is never deleted for that reason.
+//! Agents label their copies and report them (`copies.rs`). The leader lists those that no claim names, and tells their agent on
+//! what ground it releases each. One function on the agent then decides between deleting it and setting it aside
+//! (`core/volume_deletion.rs`). A copy is used again by renaming it to the target of a restore, so no key has two lives.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

@@ -197,8 +197,7 @@ impl<'a> MirrorPlanner<'a> {
 
     /// Returns the snapshots that a volume can get now.
     pub(super) fn job(&self, set: &Volume<'_>) -> Option<MirrorJob> {
-        let is_down =
-            set.apps().next().is_none() && set.is_at_rest() && self.state.feature_level().since_0_6();
+        let is_down = set.apps().next().is_none() && set.is_at_rest();
         let setting = set.setting().or_else(|| is_down.then(MirrorSetting::default))?;
         let target = set.first().copies.mirror.target.clone()?;
         let is_ready =

@@ -3,6 +3,10 @@
 //! Each step looks at the claims that have changed, and at those that wait for something. A volume whose mirror is in order costs
 //! nothing between its snapshots. The reconciler lives for one term, and all that it knows follows again from the state and the
 //! agents' inventories.
+//!
+//! It returns actions, each in a slot that has one at a time, with its pause after failures. Snapshots begin only a little faster
+//! than their intervals need, since their handshakes compete with heartbeats. The `executor` starts them, logs their ends and
+//! reports back. The simulator runs the same reconciler.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -18,7 +22,6 @@ use std::time::Duration;
 
 use actions::Agenda;
 pub use actions::{Action, Slot};
-use base::cold::ColdCollect;
 use base::ids::AgentId;
 use base::time::Timestamp;
 use changes::Seen;
@@ -296,7 +299,7 @@ impl Reconciler {
             .map(|command| (Slot::Claim(command.volume.clone()), Action::Propose(Command::Volume(command))));
         let moves =
             work.moves.into_iter().map(|(id, volume)| (Slot::Transfer(id), Action::Transfer { volume, id }));
-        let wanted: BTreeMap<_, _> = commands.chain(moves).cold_collect();
+        let wanted: BTreeMap<_, _> = commands.chain(moves).collect();
         let slots = Slot::Claim(VolumeKey::first_of(""))..=Slot::Transfer(u64::MAX);
         self.agenda.withdraw_others(slots, |slot| wanted.contains_key(slot));
         wanted.into_iter().for_each(|(slot, action)| self.agenda.want(slot, action, Duration::ZERO));
@@ -326,7 +329,7 @@ impl Reconciler {
             }
             None => self.agenda.withdraw(&Slot::Recovery),
         }
-        let able = || state.agents.values().filter(|agent| agent.can_back_up()).count();
+        let able = || state.agents.values().filter(|agent| agent.can_hold_trees()).count();
         if self.agenda.is_running(&Slot::Repository)
             || agents.uptime() < began_at + RECONNECT_TIME && workers().len() < able()
         {
@@ -356,7 +359,7 @@ pub(super) fn backup_workers(state: &State, agents: &ObservedConditions) -> Vec<
     let is_away =
         |id: &AgentId| agents.of_agents().get(id).is_some_and(|agent| agent.is_silent_or_disconnected());
     let mut workers =
-        Vec::from_iter(state.agents.values().filter(|agent| agent.can_back_up() && !is_away(&agent.id)));
+        Vec::from_iter(state.agents.values().filter(|agent| agent.can_hold_trees() && !is_away(&agent.id)));
     workers.sort_by_key(|agent| state.masters.values().all(|master| master.info.rpc.ip() != agent.info.ip));
     workers.into_iter().map(|agent| agent.id.clone()).collect()
 }
