@@ -133,7 +133,7 @@ pub(crate) const FORWARDED_MAX: usize = 1024;
 
 /// Latest events that a master keeps for its streams and for clients that reconnect. A stream that is
 /// further behind is closed (Marathon's `--event_stream_max_outstanding_messages`).
-pub const EVENTS_KEPT_MAX: usize = 8192;
+pub(crate) const EVENTS_KEPT_MAX: usize = 8192;
 
 /// Bytes of these events: the definitions in them, and their text once a stream needs it. The latest
 /// event is always kept.

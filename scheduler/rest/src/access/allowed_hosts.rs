@@ -8,12 +8,12 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 
 use axum::http::uri::Authority;
 use dns::names::{MASTER_NAMES, NAME_BYTES_MAX};
 use master::context::MasterContext;
 use master::context::options::MACHINE_NAME;
+use parking_lot::Mutex;
 
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
@@ -41,7 +41,7 @@ impl AllowedHosts {
     }
 
     fn log(&self, name: &str, request: &ApiRequest) {
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         if logged.len() < LOGGED_NAMES_MAX && logged.insert(name.to_owned()) {
             let client = request.client.address;
             tracing::warn!(host = name, %client, "request refused: unknown host name (see --allowed-host)");

@@ -44,6 +44,9 @@ pub(super) fn authenticate(
             token_group: group.clone(),
         });
     }
+    if request.client.is_other_user {
+        return Err(AuthenticationError::OtherUser);
+    }
     let is_trusted = proof == ClientProof::Trusted || proof.is_master(state);
     let is_proxied = || request.headers.contains_key(MARATHON_VIA);
     if is_trusted && (!is_proxied() || request.headers.contains_key(LOCAL_CLIENT)) {

@@ -1,10 +1,11 @@
 //! Records refused requests in the audit log, many at once: any client can cause them, and each entry of the replicated log
 //! costs every master a write.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use master::context::MasterContext;
+use parking_lot::Mutex;
 use state::{AccessCommand, AuditEntry, Command};
 
 use super::restricted_cluster::requester;
@@ -24,13 +25,13 @@ impl RefusalRecorder {
     /// send requests to the leader.
     pub fn record(self: &Arc<Self>, master: &Arc<MasterContext>, request: &ApiRequest, reason: String) {
         let state = master.state();
-        if !master.current_leadership().leading || !state.feature_level().since_0_3() {
+        if !master.current_leadership().leading {
             return;
         }
         let name =
             request.principal.as_ref().map_or_else(|_| "unknown".into(), |principal| principal.name.clone());
         let entry = AuditEntry::new(requester(name, request, &state), Some(reason));
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         let own = waiting.iter_mut().filter(|other| other.by.name == entry.by.name);
         if let Some(last) = own.skip(RECORDED_MAX / 2 - 1).last() {
             last.left_out += 1;
@@ -46,7 +47,7 @@ impl RefusalRecorder {
 
     async fn send(self: Arc<Self>, master: Arc<MasterContext>) {
         tokio::time::sleep(INTERVAL).await;
-        let refusals = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let refusals = std::mem::take(&mut *self.0.lock());
         let command = AccessCommand::Record { changes: Vec::new(), refusals };
         if let Err(error) = master.propose(Command::Access(command)).await {
             tracing::warn!(%error, "refused requests are missing in the audit log");
@@ -75,7 +76,7 @@ mod tests {
         };
         (0..100).for_each(|_| refuse("eve"));
         refuse("ann");
-        let waiting = recorder.0.lock().unwrap();
+        let waiting = recorder.0.lock();
         let latest: Vec<_> =
             waiting.iter().rev().map(|entry| (&*entry.by.name, entry.left_out)).take(2).collect();
         assert_eq!(latest, [("ann", 0), ("eve", 90)]);

@@ -71,19 +71,12 @@ impl RestrictedCluster {
         Self { requester, expects_marathon, release: release_of(&request.query), ..self.clone() }
     }
 
-    /// Returns the release that a change of apps is to be. While masters are too old to record it, only an expiry is worth a
-    /// refusal.
+    /// Returns the release that a change of apps is to be.
     pub fn release(&self) -> Result<Option<state::ReleaseRequest>, String> {
         let level = self.master.state().feature_level();
-        let mut release =
-            self.release.clone()?.filter(|release| release.lifetime.is_some() || level.since_0_5());
+        let mut release = self.release.clone()?;
         if let Some(release) = &mut release
-            && !level.since_0_7()
-        {
-            release.note.notices.clear();
-        }
-        if let Some(release) = &mut release
-            && !level.reads_0_8()
+            && !level.reads_newest()
         {
             release.note.repository.clear();
         }
@@ -91,14 +84,14 @@ impl RestrictedCluster {
     }
 
     /// Whether changes that Marathon rejects have to be rejected for this client.
-    pub fn expects_marathon(&self) -> bool {
+    pub(crate) fn expects_marathon(&self) -> bool {
         self.expects_marathon
     }
 
     /// Returns the cluster without the restrictions of the client, as this master itself sees and changes it: for what is the
     /// same for all clients, and for decisions that need to know everything. The caller must not send the client what that may
     /// not see.
-    pub fn unrestricted(&self) -> &Arc<MasterContext> {
+    pub(crate) fn unrestricted(&self) -> &Arc<MasterContext> {
         &self.master
     }
 
@@ -141,7 +134,7 @@ impl RestrictedCluster {
     }
 
     /// Returns the standings of all apps. Clients poll while they deploy, so the queue is sorted only if an app waits.
-    pub fn standings_of_apps(&self) -> Standings {
+    pub(crate) fn standings_of_apps(&self) -> Standings {
         match self.master.queue_reports.load().is_empty() {
             true => Standings::default(),
             false => self.standings(|owner| matches!(owner, Owner::App(_))),
@@ -208,15 +201,12 @@ impl RestrictedCluster {
         self.large_changes.propose(&self.master, command, self.requester(), deadline).await
     }
 
-    /// Adds the client to a command, for the audit log. The command stays as it is if it names its client already, or if masters
-    /// of earlier levels would not read it.
+    /// Adds the client to a command, for the audit log. The command stays as it is if it names its client already.
     pub fn requested(&self, command: Command) -> Command {
         match &self.requester {
             _ if matches!(command, Command::FromClient(_)) => command,
-            Some(by) if self.master.state().feature_level().since_0_3() => {
-                command.requested_by(Requester::clone(by))
-            }
-            _ => command,
+            Some(by) => command.requested_by(Requester::clone(by)),
+            None => command,
         }
     }
 
@@ -231,9 +221,8 @@ impl RestrictedCluster {
 
     /// Records in the audit log a change that is no command, before it is made: afterwards another master may lead. So the
     /// entry does not tell the outcome. A failure does not prevent the change.
-    pub async fn record_change(&self) {
-        let by = self.requester.as_ref().filter(|_| self.master.state().feature_level().since_0_3());
-        let Some(by) = by else { return };
+    pub(crate) async fn record_change(&self) {
+        let Some(by) = &self.requester else { return };
         let entry = AuditEntry::new(Requester::clone(by), None);
         let command = AccessCommand::Record { changes: vec![entry], refusals: Vec::new() };
         if let Err(error) = self.master.propose(Command::Access(command)).await {
@@ -253,9 +242,15 @@ pub(super) fn requester(name: Arc<str>, request: &ApiRequest, state: &State) -> 
         method_and_path.truncate(end);
     }
     let address = Some(client_address(request, state));
-    let wipes = request.query.flag("wipe", false) && state.feature_level().since_0_5();
-    let overrides_protection = request.overrides_protection() && state.feature_level().since_0_6();
-    Requester { name, group: GroupId::root(), address, request: method_and_path, wipes, overrides_protection }
+    Requester {
+        name,
+        group: GroupId::root(),
+        address,
+        request: method_and_path,
+        wipes: request.query.flag("wipe", false),
+        overrides_protection: request.overrides_protection(),
+        codes_refusal: state.feature_level().reads_newest(),
+    }
 }
 
 /// Returns a short path with the same meaning. A client could else fill the part that the audit log keeps with `//`, `/.`,
@@ -290,11 +285,13 @@ pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
         traffic: Default::default(),
         set_aside: cluster.volumes.set_aside.load_full(),
         volume_findings: cluster.volumes.findings.load().to_vec(),
+        rejected_logins: cluster.rejected_logins.load_full(),
         host_addresses: cluster.host_addresses.load_full(),
         blocked_transfers: cluster.transfers.blocked(),
         outlook: cluster.loads.outlook.load_full(),
         peaks: cluster.loads.peaks.load_full(),
         failing_routes: cluster.loads.failing_routes.load_full(),
+        trials: cluster.loads.trials.load_full(),
         autoscaling: cluster.loads.findings.load_full(),
         conditions: cluster.observed_conditions(),
         problem_times: cluster.problem_times.load_full(),

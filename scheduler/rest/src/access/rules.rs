@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use base::ids::{TaskId, canonical_path};
+use base::ids::{RunId, TaskId, canonical_path};
 use state::AccessRole;
 use views::request::principal::Principal;
 
@@ -43,7 +43,7 @@ pub(crate) enum RoutePermission {
 
 impl RoutePermission {
     /// Returns what a client lacks for a request with this id in its path; `None` if it lacks nothing.
-    pub fn missing_right(self, principal: &Principal, reads: bool, id: &str) -> Option<String> {
+    pub(crate) fn missing_right(self, principal: &Principal, reads: bool, id: &str) -> Option<String> {
         let Self::Needs { read, change } = self else { return None };
         let Right(role, subject) = if reads { read } else { change };
         let Principal { role: own, token_group: group, .. } = principal;
@@ -64,6 +64,17 @@ impl RoutePermission {
         let hint =
             if is_name { format!(" (in that group it would be {group}{about})") } else { String::new() };
         Some(format!("is for the group {group}, and this is about {about}{hint}"))
+    }
+
+    /// Returns the run that a request enters: it is about a task of that run, and does more than view it.
+    pub(crate) fn entered_run(self, reads: bool, id: &str) -> Option<RunId> {
+        let Self::Needs { read, change } = self else { return None };
+        match if reads { read } else { change } {
+            Right(role, Subject::Task) if role > AccessRole::View => {
+                id.parse::<TaskId>().ok()?.run().cloned()
+            }
+            _ => None,
+        }
     }
 
     /// Refuses a request that its client may not send. `administrators` are the names of the tokens whose holders can help.
@@ -248,6 +259,9 @@ mod tests {
         ("/v1/policies", View, Admin, VISIBLE, CLUSTER),
         ("/v1/policies/shop", View, Admin, VISIBLE, CLUSTER),
         ("/v1/network", View, Admin, VISIBLE, CLUSTER),
+        ("/v1/firewall", View, Admin, VISIBLE, CLUSTER),
+        ("/v1/firewall/allow", Admin, Admin, CLUSTER, CLUSTER),
+        ("/v1/firewall/remove", Admin, Admin, CLUSTER, CLUSTER),
         ("/v1/network/enable", Admin, Admin, CLUSTER, CLUSTER),
         ("/v1/network/disable", Admin, Admin, CLUSTER, CLUSTER),
         ("/v1/network/check", Operate, Operate, CLUSTER, CLUSTER),

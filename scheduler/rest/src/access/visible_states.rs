@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base::ids::GroupId;
 use master::context::MasterContext;
+use parking_lot::{Mutex, MutexGuard};
 use state::State;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -69,8 +70,8 @@ impl VisibleStates {
         let Some(kept) = self.kept(group) else { return run_blocking(first).visible };
         let computed = || run_blocking(|| kept.latest.get_or_init(|| Mutex::new(first())));
         let latest = kept.latest.get().unwrap_or_else(computed);
-        let updated = || run_blocking(|| latest.lock().unwrap_or_else(PoisonError::into_inner));
-        let mut latest = latest.try_lock().ok().unwrap_or_else(updated);
+        let updated = || run_blocking(|| latest.lock());
+        let mut latest = latest.try_lock().unwrap_or_else(updated);
         latest.update(master.state(), group);
         latest.visible.clone()
     }
@@ -106,7 +107,7 @@ impl VisibleStates {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Arc<KeptState>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

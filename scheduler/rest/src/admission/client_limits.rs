@@ -85,7 +85,11 @@ impl Default for ClientLimits {
 
 impl ClientLimits {
     /// Counts a request for a stream; returns `None` for any other request.
-    pub fn admit_stream(&self, request: &ApiRequest, state: &State) -> ApiResult<Option<ClientPermit>> {
+    pub(crate) fn admit_stream(
+        &self,
+        request: &ApiRequest,
+        state: &State,
+    ) -> ApiResult<Option<ClientPermit>> {
         let (limiter, what) = match request.cost {
             Cost::EventStream => (&self.events, "event streams"),
             Cost::LogStream => (&self.logs, "logs"),
@@ -98,29 +102,29 @@ impl ClientLimits {
     }
 
     /// Returns what counts the parts of a stream that wait until the client of a request reads them.
-    pub fn unread_bytes(&self, request: &ApiRequest, state: &State) -> UnreadBytes {
+    pub(crate) fn unread_bytes(&self, request: &ApiRequest, state: &State) -> UnreadBytes {
         let connection = Arc::clone(&request.client.activity);
         UnreadBytes::new(Arc::clone(&self.unread), client_address(request, state), connection)
     }
 
     /// Returns what counts further logs in the response to a request.
-    pub fn log_counter(&self, request: &ApiRequest, state: &State) -> LogCounter {
+    pub(crate) fn log_counter(&self, request: &ApiRequest, state: &State) -> LogCounter {
         LogCounter { logs: Arc::clone(&self.logs), address: client_address(request, state) }
     }
 
     /// Counts a search of the agents for a log.
-    pub fn admit_log_search(&self, request: &ApiRequest, state: &State) -> ApiResult<ClientPermit> {
+    pub(crate) fn admit_log_search(&self, request: &ApiRequest, state: &State) -> ApiResult<ClientPermit> {
         admit(&self.log_searches, "searches for logs", request, state, 1)
     }
 
     /// Counts a command that a client runs in a task. The connection itself is not counted any more.
-    pub fn admit_exec(&self, request: &ApiRequest, state: &State) -> ApiResult<ClientPermit> {
+    pub(crate) fn admit_exec(&self, request: &ApiRequest, state: &State) -> ApiResult<ClientPermit> {
         let permit = admit(&self.execs, "commands in tasks", request, state, 1)?;
         Ok(ClientPermit { _work: Some(request.client.activity.work()), ..permit })
     }
 
     /// Counts a request with a large body, or one of unknown length; returns `None` for any other request.
-    pub fn admit_body(&self, request: &ApiRequest, state: &State) -> ApiResult<Option<ClientPermit>> {
+    pub(crate) fn admit_body(&self, request: &ApiRequest, state: &State) -> ApiResult<Option<ClientPermit>> {
         let length = request.headers.get(header::CONTENT_LENGTH);
         let length: Option<usize> = length.and_then(|length| length.to_str().ok()?.parse().ok());
         let is_chunked = request.headers.contains_key(header::TRANSFER_ENCODING);
@@ -132,7 +136,7 @@ impl ClientLimits {
 
     /// Counts a large response until it is sent. A stream is counted already. The response to a change is sent also beyond
     /// the limit: an error would say that nothing was changed, and the client would repeat the change. Plans change nothing.
-    pub fn admit_response(
+    pub(crate) fn admit_response(
         &self,
         request: &ApiRequest,
         state: &State,

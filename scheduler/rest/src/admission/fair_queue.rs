@@ -12,12 +12,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
 use futures_util::{StreamExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 use state::State;
 use system::clock::{thread_time, thread_time_at};
 use system::connection_limits::limit_key;
@@ -160,7 +161,11 @@ impl FairQueue {
     }
 
     /// Waits for a slot for a request that has not begun. `None` if it is refused or has to wait beyond `deadline`.
-    pub async fn acquire_by(self: &Arc<Self>, client: &QueueClient, deadline: Instant) -> Option<WorkSlot> {
+    pub(crate) async fn acquire_by(
+        self: &Arc<Self>,
+        client: &QueueClient,
+        deadline: Instant,
+    ) -> Option<WorkSlot> {
         timeout_at(deadline, self.acquire(client, WorkKind::Request)).await.ok()?
     }
 
@@ -178,7 +183,7 @@ impl FairQueue {
     /// Does work that may wait for something else between its parts, and has no slot meanwhile. The work needs slots if it
     /// `takes_long`, or if other work of the client did lately. A request has a `deadline` for its first slot, and a part of work
     /// that has begun has none. `None` if the request is refused or has to wait for longer, both before it has begun.
-    pub async fn run_future<T>(
+    pub(crate) async fn run_future<T>(
         self: &Arc<Self>,
         client: &QueueClient,
         mut deadline: Option<Instant>,
@@ -260,7 +265,7 @@ impl FairQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, ClientQueues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock()
     }
 }
 

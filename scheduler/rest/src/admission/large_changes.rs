@@ -80,7 +80,10 @@ impl LargeChanges {
 /// many tasks; `None` for all others.
 fn large_bytes(command: &Command) -> Option<usize> {
     // Most changes are of one app with a short definition. Its size in memory is found sooner than that of the command.
-    if let Command::Deploy(Deploy { put, remove, restart, kill, .. }) = command.change()
+    if let Command::Group(GroupCommand::Deploy(change)) = command.change()
+        && change.request == GroupRequest::Apps
+        && change.parts == state::ReleaseParts::default()
+        && let Deploy { put, remove, restart, kill, .. } = &change.deploy
         && let [PutApp { app, .. }] = &put[..]
         && remove.len() + restart.len() + kill.len() == 0
         && app.0.memory_bytes() < SMALL_BYTES_MAX / 2
@@ -119,14 +122,13 @@ fn changes_many_apps(state: &State, command: &Command) -> bool {
                 | GroupRequest::Create(_)
                 | GroupRequest::Apply { .. } => None,
             };
+            let Deploy { force, put, remove, restart, .. } = &change.deploy;
+            let mut apps = put.iter().map(|put| &put.app.0.id).chain(remove).chain(restart);
             group.is_some_and(|group| state.apps_below(group.as_str()).nth(MANY_APPS - 1).is_some())
+                || *force && apps.any(|app| is_large(state.deployment_of(app)))
         }
         Command::CancelDeployment { id } | Command::RevertDeployment { id, .. } => {
             is_large(state.deployments.get(id))
-        }
-        Command::Deploy(deploy) if deploy.force => {
-            let put = deploy.put.iter().map(|put| &put.app.0.id);
-            put.chain(&deploy.remove).chain(&deploy.restart).any(|app| is_large(state.deployment_of(app)))
         }
         _ => false,
     }

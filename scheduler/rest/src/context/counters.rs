@@ -1,12 +1,13 @@
 //! Counts requests and applied events since this master started, for `/metrics`.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::http::{Method, StatusCode};
 use master::context::MasterContext;
+use parking_lot::Mutex;
 use state::feasibility::Reason;
 use state::{AppliedEntry, Event};
 use views::json::task::{mesos_state, state_names};
@@ -75,18 +76,18 @@ impl MetricCounters {
     }
 
     fn set_leading(&self, leading: bool, now: Instant) {
-        let mut since = self.leading_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.leading_since.lock();
         *since = leading.then(|| since.unwrap_or(now));
     }
 
     /// Returns how long this master has led without interruption; 0 if it does not lead.
-    pub fn time_leading(&self, now: Instant) -> Duration {
-        let since = *self.leading_since.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn time_leading(&self, now: Instant) -> Duration {
+        let since = *self.leading_since.lock();
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
     /// Counts a new request and starts its timer.
-    pub fn start_request(self: &Arc<Self>, method: &Method) -> RequestTimer {
+    pub(crate) fn start_request(self: &Arc<Self>, method: &Method) -> RequestTimer {
         self.requests_active.fetch_add(1, Relaxed);
         let is_name = |known: &&str| known.eq_ignore_ascii_case(method.as_str());
         let method = HTTP_METHODS.iter().position(is_name).unwrap_or(HTTP_METHODS.len() - 1);

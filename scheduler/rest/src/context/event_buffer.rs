@@ -7,11 +7,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use base::ids::{AppId, GroupId};
 use bytes::Bytes;
 use master::context::MasterContext;
+use parking_lot::Mutex;
 use spec::app::App;
 use spec::primitives::lru::LruCache;
 use state::{AppliedEntry, Event};
@@ -124,10 +125,6 @@ struct Kept {
     tip: u64,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl EventBuffer {
     /// Creates a buffer that follows the log from now on, and counts the events for `/metrics`.
     pub fn watching(cluster: &MasterContext, counters: Arc<MetricCounters>) -> Arc<Self> {
@@ -160,7 +157,7 @@ impl EventBuffer {
     }
 
     fn change(&self, change: impl FnOnce(&mut Kept)) {
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         change(&mut kept);
         let now = kept.first..kept.end();
         self.positions.send_if_modified(|positions| {
@@ -171,7 +168,7 @@ impl EventBuffer {
     }
 
     /// Returns whether there are event streams.
-    pub fn has_streams(&self) -> bool {
+    pub(crate) fn has_streams(&self) -> bool {
         self.positions.receiver_count() > 0
     }
 
@@ -187,7 +184,7 @@ impl EventBuffer {
     /// Starts a stream after the entry `last`, or at the end of the buffer. `applied` is the index of the
     /// last entry that this master has applied.
     pub fn start(&self, last: Option<u64>, applied: u64) -> Start {
-        let kept = lock(&self.kept);
+        let kept = self.kept.lock();
         let (position, forgotten) = last
             .map_or((kept.end(), None), |last| (kept.after(last, applied), kept.forgotten(last, applied)));
         Start { position, api_from: kept.end(), forgotten, kept: self.positions.subscribe() }
@@ -195,14 +192,14 @@ impl EventBuffer {
 
     /// Returns the item at a position, if it is still in the buffer.
     pub fn get(&self, position: u64) -> Option<Arc<Item>> {
-        let kept = lock(&self.kept);
+        let kept = self.kept.lock();
         let (item, _) = kept.items.get(usize::try_from(position.checked_sub(kept.first)?).ok()?)?;
         Some(Arc::clone(item))
     }
 
     /// Returns the latest entries with events, the newest first: at most `count`.
     pub fn latest(&self, count: usize) -> Vec<Arc<AppliedEntry>> {
-        let kept = lock(&self.kept);
+        let kept = self.kept.lock();
         let applied = kept.items.iter().rev().filter_map(|(item, _)| match &**item {
             Item::Entry(entry) => Some(Arc::clone(&entry.applied)),
             Item::Api(_) => None,
@@ -212,7 +209,7 @@ impl EventBuffer {
 
     /// Returns the entries with events from a time on, the newest first.
     pub fn since(&self, time: base::time::Timestamp) -> Vec<Arc<AppliedEntry>> {
-        let kept = lock(&self.kept);
+        let kept = self.kept.lock();
         let applied = kept.items.iter().rev().filter_map(|(item, _)| match &**item {
             Item::Entry(entry) => Some(&entry.applied),
             Item::Api(_) => None,
@@ -221,8 +218,8 @@ impl EventBuffer {
     }
 
     /// Whether the buffer has heard of the log entry with this index. It does a moment after the state shows it.
-    pub fn has_heard(&self, index: u64) -> bool {
-        lock(&self.kept).tip >= index
+    pub(crate) fn has_heard(&self, index: u64) -> bool {
+        self.kept.lock().tip >= index
     }
 
     /// Returns a batch of the events of the entry at `position` in Marathon's format, as far as clients of `group` see them:
@@ -238,7 +235,7 @@ impl EventBuffer {
         cluster: &MasterContext,
     ) -> Arc<[SseEvent]> {
         let key = (group.clone(), format.index(), batch);
-        let converted = Arc::clone(lock(&entry.converted).entry(key.clone()).or_default());
+        let converted = Arc::clone(entry.converted.lock().entry(key.clone()).or_default());
         let events = converted.get_or_init(|| async {
             let (state, at) = (cluster.state(), entry.applied.at);
             let visible = entry.applied.events.iter().skip(batch * BATCH_EVENTS).take(BATCH_EVENTS);
@@ -251,7 +248,7 @@ impl EventBuffer {
         });
         let events = Arc::clone(events.await);
         if events.is_empty() {
-            lock(&entry.converted).remove(&key);
+            entry.converted.lock().remove(&key);
         }
         events
     }
@@ -259,13 +256,13 @@ impl EventBuffer {
     /// Returns the JSON of a definition. Streams that send it at about the same time share it.
     pub fn definition(&self, app: &Arc<App>, fields: FieldSet) -> Bytes {
         let key = (Arc::as_ptr(app).addr(), fields as usize);
-        if let Some((_, json)) = lock(&self.definitions).get(&key) {
+        if let Some((_, json)) = self.definitions.lock().get(&key) {
             return json.clone();
         }
         let json = serde_json::to_vec(&fields.app(app)).expect("every definition can be written as JSON");
         let json = Bytes::from(json);
         let sent = (Arc::downgrade(app), json.clone());
-        lock(&self.definitions).insert(key, sent, size_of::<App>() + json.len());
+        self.definitions.lock().insert(key, sent, size_of::<App>() + json.len());
         json
     }
 }

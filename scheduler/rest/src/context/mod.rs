@@ -1,5 +1,6 @@
 //! What request handlers work with: the cluster, the event buffer, the metric counters and the limits.
 
+mod answered_versions;
 pub(crate) mod counters;
 pub(crate) mod event_buffer;
 
@@ -78,7 +79,9 @@ pub(crate) struct SharedContext {
     /// Locked while a policy or a quota is changed or the first CA is created: each follows from what is there.
     pub access_changes: Arc<tokio::sync::Mutex<()>>,
     /// The apps whose stopped containers a release has yet to start.
-    pub starting: Arc<std::sync::Mutex<std::collections::BTreeSet<base::ids::AppId>>>,
+    pub starting: Arc<parking_lot::Mutex<std::collections::BTreeSet<base::ids::AppId>>>,
+    /// The versions of the latest changes.
+    pub answered_versions: Arc<answered_versions::AnsweredVersions>,
     /// Cancelled when the master shuts down, which ends every open stream.
     pub shutdown: CancellationToken,
 }
@@ -120,7 +123,7 @@ impl ApiContext {
     }
 
     /// Returns the cluster in this state, as the rules for documents see it.
-    pub fn state_context<'s>(&'s self, state: &'s State) -> StateContext<'s> {
+    pub(crate) fn state_context<'s>(&'s self, state: &'s State) -> StateContext<'s> {
         // Secrets that the client may not see count, too, so that it reads why it cannot use one.
         let has_secrets = !state.access.secrets.is_empty()
             || !self.cluster.unrestricted().state().access.secrets.is_empty();
@@ -158,19 +161,20 @@ impl ApiContext {
             refusals: Arc::default(),
             access_changes: Arc::default(),
             starting: Arc::default(),
+            answered_versions: Arc::default(),
             shutdown,
         };
         Arc::new(Self { cluster: RestrictedCluster::own(cluster), shared: Arc::new(shared) })
     }
 
     /// Returns the context of a client that sees this of the cluster.
-    pub fn with_cluster(&self, cluster: RestrictedCluster) -> Self {
+    pub(crate) fn with_cluster(&self, cluster: RestrictedCluster) -> Self {
         Self { cluster, shared: self.shared.clone() }
     }
 
     /// Returns a future that resolves when a stream has to end: this master stops, the access token of the client was
     /// revoked or has expired, the client has none and needs one from now on, or it has its rights from a master that was removed.
-    pub fn stream_end(&self, request: &ApiRequest) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn stream_end(&self, request: &ApiRequest) -> impl Future<Output = ()> + Send + use<> {
         let (shutdown, master) = (self.shutdown.clone(), self.cluster.unrestricted().clone());
         let (principal, proof) = (request.principal.clone(), request.client.proof);
         async move {

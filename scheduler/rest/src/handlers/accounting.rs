@@ -33,7 +33,7 @@ pub(crate) fn runs(api: &ApiContext, request: &ApiRequest) -> ApiResult {
 
     let mut waiting = BTreeMap::new();
     if query.flag("waits", false) {
-        waiting.extend(jobs::queued_runs(api, FieldSet::Extended));
+        waiting.extend(super::job_runs::queued_runs(api, FieldSet::Extended));
     }
     let recorded = recorded.into_iter().map(|record| recorded_summary(record.read()));
     let runs = runs

@@ -95,7 +95,6 @@ pub(crate) async fn drain(api: &ApiContext, request: &ApiRequest, id: &str) -> A
     };
     let state = api.cluster.state();
     if let Some(agent) = state.agents.get(&AgentId::new(id)).filter(|agent| !agent.is_draining())
-        && state.feature_level().since_0_6()
         && request.query.flag("reboot", false)
     {
         let unfinished = Some(MachineWork::Reboot { was_cordoned: agent.is_cordoned() });
@@ -217,7 +216,7 @@ pub(super) async fn forget_with(api: &ApiContext, id: &AgentId, start_empty: &[S
     let (state, named) = (api.cluster.state(), Abandonment { start_empty, ..Abandonment::default() });
     let claims = state.volumes.values().filter(|claim| claim.agent == *id && named.names(claim));
     let start_empty = Vec::from_iter(claims.map(|claim| claim.key()));
-    let command = if start_empty.is_empty() || !state.feature_level().since_0_7() {
+    let command = if start_empty.is_empty() {
         Command::ForgetAgent { id: id.clone() }
     } else {
         Command::Machine(MachineCommand::Forget { agent: id.clone(), start_empty })
@@ -235,9 +234,7 @@ pub(crate) async fn give_up_tasks(api: &ApiContext, request: &ApiRequest, id: &s
     }
     let warnings = removal_warnings::of_agent(&api.cluster.state(), &agent, AgentWithdrawal::Stop);
     expunge_tasks(api, &agent, Task::can_move).await?;
-    if api.cluster.state().feature_level().since_0_7() {
-        changes::execute(api, Command::Machine(MachineCommand::MarkOff(agent))).await?;
-    }
+    changes::execute(api, Command::Machine(MachineCommand::MarkOff(agent))).await?;
     Ok(response::with_warnings(get(api, request, id)?, &warnings))
 }
 

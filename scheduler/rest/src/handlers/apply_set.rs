@@ -60,7 +60,11 @@ impl<'r> ApplySet<'r> {
         Ok(fields(warned_fields))
     }
 
-    pub fn of_documents(self, context: StateContext<'_>, documents: &[Value]) -> ApiResult<AppChanges> {
+    pub(crate) fn of_documents(
+        self,
+        context: StateContext<'_>,
+        documents: &[Value],
+    ) -> ApiResult<AppChanges> {
         let mut all = GroupTree::default();
         for tree in read_each(documents, context, 1)? {
             let GroupTree { groups, apps } = tree?;

@@ -303,7 +303,7 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes, pa
         etag::check_creates_only(request, std::slice::from_ref(&put))?;
         let computed = (put.app.0.clone(), put.expect == Expect::Absent);
         let changes = AppChanges { put: vec![put], ..AppChanges::default() };
-        Ok((if is_rollback { changes.returning(state) } else { changes }, computed))
+        Ok((if is_rollback { changes.returning() } else { changes }, computed))
     };
     let force = request.query.flag("force", false);
     let (accepted, (app, created)) =

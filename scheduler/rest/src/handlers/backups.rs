@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use api::limits::BUCKET_CA_BYTES_MAX;
 use api::{BackupChange, BackupInfo, BackupList, BackupStatus};
 use axum::http::StatusCode;
-use base::cold::ColdCollect;
 use base::ids::AgentId;
 use base::ids::GroupId;
 use base::time::Timestamp;
@@ -64,9 +63,7 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest) -> ApiResult 
         .into_json(CHANGE_BYTES_MAX)
         .await
         .map_err(|error| invalid(error.to_string()))?;
-    if !api.cluster.state().feature_level().since_0_5() {
-        return Err(ApiError::conflict("Scheduled backups need version 0.5 on all masters"));
-    }
+
     let mut settings = match settings(api) {
         Err(_) if change.target.is_some() => BackupSettings {
             schedule: DEFAULT_SCHEDULE.into(),
@@ -84,11 +81,7 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest) -> ApiResult 
     {
         return Err(invalid("a target, its password and its credentials are given together".to_owned()));
     }
-    if !ca_certificates.is_empty() && !api.cluster.state().feature_level().since_0_6() {
-        return Err(ApiError::conflict(
-            "A bucket's CA needs version 0.6 on all masters: finish the upgrade, or unset RESTIC_CACERT and AWS_CA_BUNDLE",
-        ));
-    }
+
     let mut warning = None;
     if let Some(location) = target {
         let target = BackupTarget {
@@ -143,7 +136,7 @@ pub(crate) async fn disable(api: &ApiContext) -> ApiResult {
     check_no_rehearsal(api)?;
     let command = match settings(api) {
         // The cluster keeps the way to the repository, so that its backups can be restored.
-        Ok(settings) if api.cluster.state().feature_level().reads_0_8() => {
+        Ok(settings) if api.cluster.state().feature_level().reads_newest() => {
             BackupCommand::Enable(Box::new(BackupSettings { is_off: true, ..settings }))
         }
         _ => BackupCommand::Disable,
@@ -303,7 +296,7 @@ async fn choose(
     let tasks = snapshots
         .iter()
         .filter_map(|snapshot| backup_info(&state, snapshot).task_id)
-        .cold_collect::<BTreeSet<_>>();
+        .collect::<BTreeSet<_>>();
     if tasks.len() > 1
         || snapshots.iter().any(|snapshot| snapshot.subject.name() != snapshots[0].subject.name())
     {
@@ -329,7 +322,10 @@ async fn choose(
                 other.at, other.id
             )
         });
-        let other = other.unwrap_or_default();
+        let mut other = other.unwrap_or_default();
+        if !api.cluster.token_group().is_root() {
+            other += " that this token may see";
+        }
         ApiError::not_found(format!(
             "{name} has no {kind} backup{when}{other}; `clusterctl backups list` shows all"
         ))

@@ -271,14 +271,8 @@ pub(crate) async fn remove(api: &ApiContext, request: &ApiRequest, path: &str) -
             return Err(missing());
         }
         let if_match = etag::expected_version(request, state, group.as_str())?;
-        if state.feature_level().since_0_3() {
-            let groups = Some((group.clone(), GroupRequest::Remove { group: group.clone() }));
-            return Ok((AppChanges { groups, if_match, ..AppChanges::default() }, ()));
-        }
-        // An older master knows no groups: they go with their apps. It compares no versions either, so the leader refuses
-        // a change that expects one.
-        let remove = state.apps_below(group.as_str()).map(|entry| entry.app.id.clone()).collect();
-        Ok((AppChanges { remove, if_match, ..AppChanges::default() }, ()))
+        let groups = Some((group.clone(), GroupRequest::Remove { group: group.clone() }));
+        Ok((AppChanges { groups, if_match, ..AppChanges::default() }, ()))
     };
     let (accepted, ()) = changes::deploy(api, request.query.flag("force", false), compute).await?;
     Ok(response::deployment(StatusCode::OK, accepted))
@@ -288,14 +282,8 @@ pub(crate) async fn remove(api: &ApiContext, request: &ApiRequest, path: &str) -
 mod tests {
     use axum::body::Body;
     use axum::http::Request;
-    use master::context::MasterContext;
-    use state::testing::master_fixture;
-    use state::{FeatureLevel, MasterInfo};
-    use tokio_util::sync::CancellationToken;
-    use uuid::Uuid;
 
     use super::*;
-    use crate::tests::{TestMaster, options};
 
     #[test]
     fn a_short_document_that_changes_all_apps_takes_long_to_validate() {
@@ -306,23 +294,5 @@ mod tests {
             let body = GroupBody::parse(&request, &Bytes::from(document), "/").unwrap();
             assert_eq!(body.is_large, is_large, "{document}");
         }
-    }
-
-    #[tokio::test]
-    async fn masters_that_compare_no_versions_remove_no_group_with_if_match() {
-        let master = TestMaster::new(0).await;
-        master.post("/v2/apps", json!({"id": "/g/x", "cmd": "true", "instances": 0})).await.expect(201);
-        let info = MasterInfo { version: "0.2.0".to_owned(), ..master_fixture::info("m2") };
-        master.propose(Command::AddMaster { info, ticket: Uuid::from_u128(1) }).await;
-        let (cluster, mut receivers) = MasterContext::new(options());
-        cluster.publish(State::clone(&master.cluster.state()), []);
-        let api = ApiContext::new(cluster, CancellationToken::new());
-        let request = Request::builder().method("DELETE").uri("/v2/groups/g").header("if-match", "*");
-        let (request, _) = ApiRequest::new(request.body(Body::empty()).unwrap());
-        let command = tokio::select! {
-            _ = remove(&api, &request, "/g") => panic!("the command has no outcome yet"),
-            proposed = receivers.commands.recv() => proposed.unwrap().command,
-        };
-        assert_eq!(command.feature_level(), FeatureLevel::LEVEL_15, "the leader refuses it below that level");
     }
 }

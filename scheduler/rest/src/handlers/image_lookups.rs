@@ -11,7 +11,7 @@ use spec::task::agent_text;
 use spec::task::fault::TaskFault;
 use spec::task::registry::registry_of;
 use state::Presence;
-use state::feasibility::{Requirement, speaks};
+use state::feasibility::Requirement;
 use transfer::{AgentCall, FoundImage, FoundImages, ImageCall, TransferBody, TransferError, TransferResult};
 
 use crate::context::ApiContext;
@@ -22,8 +22,6 @@ use crate::responses::response;
 /// Each agent that is asked opens a connection. Those with the app's tasks come first.
 const AGENTS_MAX: usize = 16;
 const ANSWER_BYTES_MAX: usize = 64 << 10;
-/// The first protocol whose agents describe images and host paths.
-pub(super) const LOOKUPS_SINCE: u16 = 10;
 
 pub(crate) async fn resolve(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let name = request.query.get("image").unwrap_or_default();
@@ -55,7 +53,7 @@ pub(crate) async fn resolve(api: &ApiContext, request: &ApiRequest, id: &str) ->
     api.cluster.unrestricted().wait_for_agents().await;
     let agents = agents_for(api, &app);
     if agents.is_empty() {
-        return Err(ApiError::conflict("No agent of release 0.5 or later with Docker is connected"));
+        return Err(ApiError::conflict("No agent with Docker is connected"));
     }
     let logins = open_logins(api.cluster.unrestricted(), &app);
     let pinned = pin.as_ref().map(|pin| pin.hashes.clone());
@@ -110,7 +108,6 @@ fn agents_for(api: &ApiContext, app: &App) -> Vec<AgentId> {
     let able = state.agents.values().filter(|agent| {
         agent.presence != Presence::Lost
             && agent.info.runtimes.docker.is_none()
-            && speaks(&agent.info.version, LOOKUPS_SINCE)
             && conditions.get(&agent.id).is_none_or(|found| !found.is_silent_or_disconnected())
     });
     let requirements = Requirement::all_of(app.template());

@@ -59,7 +59,7 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, name: &str) -> A
         content_id: request.query.get("contentId").map(str::to_owned),
     };
     let (tag, PushedImage { tree, image_id, content_id, .. }) = checked(api, given)?;
-    let command = match content_id.filter(|_| api.cluster.state().feature_level().since_0_5()) {
+    let command = match content_id {
         Some(content_id) => StoreCommand::TagContent { tag, tree, image_id, content_id },
         None => StoreCommand::TagImage { tag, tree, image_id },
     };

@@ -8,7 +8,6 @@ use master::context::MasterContext;
 use master::limits::INGRESS_LIST_MAX;
 use routes::parse_network;
 use spec::app::routing::is_host;
-use spec::wire::spoken::speaks;
 use state::{CertificateCommand, Command, IngressSettings, RoutingScope};
 use views::json::ingress::ingress_settings;
 
@@ -17,9 +16,6 @@ use crate::handlers::changes;
 use crate::requests::request::{self, ApiRequest};
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
-
-/// The protocol of the first agents whose ingress reads these settings.
-const SETTINGS_SINCE: u16 = 10;
 
 /// `GET /v1/ingress`.
 pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> ApiResult {
@@ -56,28 +52,7 @@ fn changed(cluster: &MasterContext, change: IngressSettingsInfo) -> Result<Ingre
         let missing = || format!("There is no job '{job:.100}'; `clusterctl jobs save FILE` saves one");
         settings.hook_job = (!job.is_empty()).then(|| known().ok_or_else(missing)).transpose()?;
     }
-    let ingresses = cluster.ingresses.load();
-    // Only agents of 0.6 say where visitors reach them, so the hook would drop the others.
-    let is_unlisted =
-        |id: &&_| state.agents.get(*id).is_some_and(|agent| agent.info.outside.ingress.is_none());
-    let unlisted =
-        ingresses.iter().filter(|(_, report)| !report.is_on_demand).map(|(id, _)| id).find(is_unlisted);
-    if let Some(old) = unlisted.filter(|_| settings.hook_job.is_some()) {
-        return Err(format!(
-            "The hook job would not be told of the ingress on {}: upgrade it to 0.6 first",
-            state.host_of(old)
-        ));
-    }
-    let mut agents = ingresses
-        .iter()
-        .filter(|(_, report)| !report.is_on_demand)
-        .filter_map(|(id, _)| state.agents.get(id));
-    match agents.find(|agent| !speaks(&agent.info.version, SETTINGS_SINCE)) {
-        Some(old) if !settings.front.is_empty() || settings.api_host.is_some() => {
-            Err(format!("The ingress on {} would ignore this: upgrade it to 0.5 first", old.info.hostname))
-        }
-        _ => Ok(settings),
-    }
+    Ok(settings)
 }
 
 fn replace<T>(

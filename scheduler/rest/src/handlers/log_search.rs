@@ -13,7 +13,6 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use log_archive::{LogQuery, nanos};
 use master::context::MasterContext;
-use master::leader::log_shipping::has_archive;
 use spec::wire::LogFile;
 use state::{Presence, State};
 use system::clock;
@@ -55,11 +54,6 @@ pub(crate) async fn search(api: &ApiContext, request: &ApiRequest) -> ApiResult 
             continue;
         } else if is_lost {
             merge.add(number, Some(Answer::missing("unreachable", host, "the agent is lost")));
-        } else if !has_archive(agent) {
-            merge.add(
-                number,
-                Some(Answer::missing(LogEntry::OUTDATED, host, "agents before 0.5 keep no archive")),
-            );
         } else {
             let asking = ask(cluster, agent.id.clone(), host, &query);
             calls.push(async move { (number, asking.await) });

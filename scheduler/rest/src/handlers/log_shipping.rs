@@ -5,7 +5,7 @@ use axum::http::{HeaderName, HeaderValue, header};
 use bytes::Bytes;
 use identity::http_client::parse_url;
 use log_archive::otlp::Destination;
-use master::leader::log_shipping::{SECRET, has_archive, settings};
+use master::leader::log_shipping::{SECRET, settings};
 use state::AccessCommand;
 use system::clock;
 
@@ -57,11 +57,8 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest, body: &Bytes)
     // A corrected URL or token still gets the lines that have waited.
     let since = stored(api).ok().flatten().map_or_else(clock::now, |known| known.since);
     let json = serde_json::to_vec(&Destination { url, headers, since }).map_err(|_| ApiError::internal())?;
-    secret_values::put(api, SECRET, &json.into()).await?;
-    let outdated = api.cluster.state().agents.values().filter(|agent| !has_archive(agent)).count();
-    let warning =
-        (outdated > 0).then(|| format!("Agents before 0.5 ship no logs, and the cluster has {outdated}"));
-    Ok(response::with_warnings(show(api)?, warning.as_slice()))
+    secret_values::store(api, SECRET, &json.into()).await?;
+    show(api)
 }
 
 pub(crate) async fn disable(api: &ApiContext) -> ApiResult {

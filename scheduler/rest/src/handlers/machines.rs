@@ -39,13 +39,6 @@ pub(super) fn find(all: &MachineList, name: &str) -> ApiResult<MachineInfo> {
     }
 }
 
-fn require_0_6(api: &ApiContext) -> ApiResult<()> {
-    let is_ready = api.cluster.state().feature_level().since_0_6();
-    is_ready
-        .then_some(())
-        .ok_or_else(|| ApiError::conflict("This needs 0.6 on all masters: finish the upgrade first"))
-}
-
 /// Other people's clients pass the address to `ssh`, and `status` prints it in a command.
 fn checked_ssh(text: &str) -> ApiResult<String> {
     let is_plain = |rest: &str| {
@@ -79,7 +72,6 @@ pub(crate) async fn change(api: &ApiContext, request: &ApiRequest, name: &str, b
         ..MachineRecord::default()
     };
     let machine = find(&all(api).await?, name)?;
-    require_0_6(api)?;
     let ip = machine.ip.parse().map_err(|_| ApiError::conflict("The machine has no address yet"))?;
     agents::describe(api, ip, record).await?;
     Ok(response::ok(&find(&all(api).await?, &machine.id)?))
@@ -157,7 +149,6 @@ impl<'a> Removal<'a> {
 
         let machines = all(api).await?;
         let id = find(&machines, name)?.id;
-        require_0_6(api)?;
         let mut others = machines.machines.iter().filter(|other| other.id != id);
         if !removal.keeps && !others.any(|other| other.master.as_ref().is_some_and(|it| it.role == "voter")) {
             let advice = format!("clusterctl machines replace {name} ssh://HOST");

@@ -12,7 +12,7 @@ pub(crate) fn repeat(state: &State, changes: &mut AppChanges, start: &[AppId]) {
         changes.groups,
         None | Some((_, GroupRequest::Apps | GroupRequest::Put(_) | GroupRequest::Apply { .. }))
     );
-    if !defines_apps || changes.is_scaling || !state.feature_level().reads_0_8() {
+    if !defines_apps || changes.is_scaling || !state.feature_level().reads_newest() {
         return;
     }
     let next = Vec::from_iter(changes.put.iter().map(|put| &*put.app.0));

@@ -36,8 +36,7 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest, id: &str) -> 
         .any(|agent| to.as_ref().is_none_or(|to| *to == agent.id) && volume.can_be_on(agent))
     {
         return Err(ApiError::conflict(format!(
-            "A mirror needs an agent other than {} that is not lost, drained or reserved for another role. Both must run version 0.5 \
-             or later",
+            "A mirror needs an agent other than {} that is not lost, drained or reserved for another role",
             state.host_of(&claim.agent)
         )));
     }
@@ -72,7 +71,7 @@ async fn set(
         StatusCode::OK,
     )
     .await?;
-    match path.filter(|_| api.cluster.state().feature_level().since_0_6()) {
+    match path {
         Some(path) => {
             take_step(api, claim, MirrorStep::SetDefault(path.to_owned(), setting), StatusCode::OK).await
         }

@@ -3,7 +3,7 @@
 //! With `wait` it is a [`waiting_answer`]. Only its last line is explained, since that takes the agents' logs.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::{FailureInfo, OutcomeInfo, OutcomePhase};
@@ -49,7 +49,11 @@ pub(crate) async fn get(api: &Arc<ApiContext>, request: &ApiRequest, path: &str)
             * u64::from(number(request, "visitors", OUTCOME_WAIT_SECONDS_MAX)?.unwrap_or(0)),
     };
     let wait = wait_of(request)?;
-    let judge = Judge { api: api.clone(), change: change_of(&api.cluster.state(), request, path)?, patience };
+    let mut change = change_of(&api.cluster.state(), request, path)?;
+    let apps = [&change.apps[..], &change.removed].concat();
+    change.is_unknown = !api.cluster.unrestricted().state().knows_version(change.version, &apps)
+        && !api.answered_versions.contains(change.version);
+    let judge = Judge { api: api.clone(), change, patience };
     if wait.is_zero() {
         return Ok(response::ok(&judge.explained(judge.look().await).await));
     }
@@ -68,7 +72,7 @@ fn change_of(state: &State, request: &ApiRequest, path: &str) -> ApiResult<Chang
         Some(version) if !apps.is_empty() || !removed.is_empty() => {
             let project =
                 GroupId::parse(path).ok().filter(|group| state.project_name(group.as_str()).is_some());
-            Ok(Change { version, apps, removed, project })
+            Ok(Change { version, apps, removed, project, is_unknown: false })
         }
         None if !apps.is_empty() || !removed.is_empty() => {
             Err(ApiError::unprocessable("app and removed need a version"))
@@ -131,7 +135,7 @@ impl Judge {
     async fn look(&self) -> Look {
         let api = &self.api;
         // A start is taken off this list after the state shows it, so the list is read first.
-        let starting: BTreeSet<AppId> = api.starting.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let starting: BTreeSet<AppId> = api.starting.lock().clone();
         let state = api.cluster.state();
         let heard = async {
             while !api.events.has_heard(state.index) {

@@ -3,10 +3,8 @@
 use api::PathLookup;
 use base::ids::AppId;
 use futures_util::future::join_all;
-use state::feasibility::speaks;
 use transfer::{AgentCall, TransferBody};
 
-use super::image_lookups::LOOKUPS_SINCE;
 use crate::context::ApiContext;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
@@ -30,10 +28,10 @@ pub(crate) async fn find(api: &ApiContext, request: &ApiRequest, id: &str) -> Ap
     cluster.wait_for_agents().await;
     let conditions = cluster.agent_conditions().borrow().clone();
     let state = cluster.state();
-    let able = state.agents.values().filter(|agent| {
-        speaks(&agent.info.version, LOOKUPS_SINCE)
-            && conditions.get(&agent.id).is_none_or(|found| !found.is_silent_or_disconnected())
-    });
+    let able = state
+        .agents
+        .values()
+        .filter(|agent| conditions.get(&agent.id).is_none_or(|found| !found.is_silent_or_disconnected()));
     let agents: Vec<_> =
         able.take(AGENTS_MAX).map(|agent| (agent.id.clone(), agent.info.hostname.to_string())).collect();
     drop(state);

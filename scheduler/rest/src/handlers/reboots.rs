@@ -73,7 +73,7 @@ async fn schedule(
         _ => return Ok(()),
     };
 
-    if *step == RebootStep::Drain && api.cluster.state().feature_level().since_0_6() {
+    if *step == RebootStep::Drain {
         let unfinished = Some(MachineWork::Reboot { was_cordoned });
         agents::describe(api, agent.info.ip, MachineRecord { unfinished, ..MachineRecord::default() })
             .await?;

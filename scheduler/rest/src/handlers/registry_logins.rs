@@ -1,16 +1,13 @@
 //! Gantry's own `/v1/registry-logins`: the [logins](spec::task::registry) with which agents pull private images.
 
-use std::time::Duration;
-
 use api::{NewRegistryLogin, RegistryLoginInfo, RegistryLoginList};
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
+use master::leader::registry_logins::try_login;
 use spec::task::registry::{RegistryLogin, login_secret, parse_registry, registry_of_secret};
-use state::feasibility::speaks;
-use state::{AccessCommand, Command, Presence, SecretRecord, secret_group, secret_purpose};
-use tokio::time::timeout;
-use transfer::{AgentCall, LoginVerdict, TransferBody};
+use state::{AccessCommand, Command, SecretRecord, secret_group, secret_purpose};
+use transfer::LoginVerdict;
 
 use crate::context::ApiContext;
 use crate::handlers::trees::group_of;
@@ -18,12 +15,6 @@ use crate::handlers::{changes, secret_values};
 use crate::requests::request::{self, ApiRequest};
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
-
-/// The first protocol whose agents take the cluster's logins.
-const LOGINS_SINCE: u16 = 12;
-/// Time for an agent to try a login. It is below the time for which clients wait for an answer.
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(8);
-const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// `GET /v1/registry-logins`.
 pub(crate) fn list(api: &ApiContext) -> Response {
@@ -43,17 +34,12 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, registry: &str, 
     let registry = checked(registry)?;
     let name = login_secret(&group_of(api, request)?, &registry);
     let login = read_login(request, body)?;
-    // A master of an earlier release would let tasks mount the secret.
-    if !api.cluster.state().feature_level().since_0_7() {
-        return Err(ApiError::conflict(
-            "Logins for registries need masters of 0.7 or later: finish their upgrade",
-        ));
-    }
+
     let text = serde_json::to_vec(&login).unwrap_or_default();
     let key = secret_values::key_for(api, &text)?;
 
-    let mut warnings = Vec::from_iter(old_agent_warning(api));
-    match try_login(api, &registry, login).await {
+    let mut warnings = Vec::new();
+    match try_login(api.cluster.unrestricted(), &registry, login).await {
         LoginVerdict::Accepted => {}
         LoginVerdict::Rejected(reason) => {
             return Err(ApiError::unprocessable(format!(
@@ -101,38 +87,4 @@ fn read_login(request: &ApiRequest, body: &Bytes) -> ApiResult<RegistryLogin> {
         return Err(incomplete());
     }
     Ok(RegistryLogin { username, password, identity_token, registry_token })
-}
-
-fn old_agent_warning(api: &ApiContext) -> Option<String> {
-    let state = api.cluster.unrestricted().state();
-    let mut with_docker = state.agents.values().filter(|agent| agent.info.runtimes.docker.is_none());
-    let old = with_docker
-        .find(|agent| agent.presence == Presence::NotLost && !speaks(&agent.info.version, LOGINS_SINCE))?;
-    Some(format!("the agent on {} ignores the login until it is upgraded to 0.7", old.info.hostname))
-}
-
-/// Has the Docker of an agent try a login, since that is what will use it: with its certificates, proxies and insecure registries.
-async fn try_login(api: &ApiContext, registry: &str, login: RegistryLogin) -> LoginVerdict {
-    let cluster = api.cluster.unrestricted();
-    let (state, conditions) = (cluster.state(), cluster.agent_conditions().borrow().clone());
-    let able = state.agents.values().find(|agent| {
-        agent.presence == Presence::NotLost
-            && agent.info.runtimes.docker.is_none()
-            && speaks(&agent.info.version, LOGINS_SINCE)
-            && conditions.get(&agent.id).is_none_or(|found| !found.is_silent_or_disconnected())
-    });
-    let Some(agent) = able else {
-        return LoginVerdict::Unknown("no agent with Docker is connected".to_owned());
-    };
-
-    let call = AgentCall::TryLogin(registry.to_owned(), Box::new(login));
-    let trying = async {
-        let answer = cluster.call_agent(&agent.id, &call, TransferBody::default()).await?;
-        answer.into_json(ANSWER_BYTES_MAX).await
-    };
-    match timeout(TRIAL_TIMEOUT, trying).await {
-        Ok(Ok(verdict)) => verdict,
-        Ok(Err(error)) => LoginVerdict::Unknown(error.to_string()),
-        Err(_) => LoginVerdict::Unknown(format!("{registry} has not answered {}", agent.info.hostname)),
-    }
 }

@@ -3,7 +3,7 @@
 //! The release is answered at once, and its outcome stays open until all have started. The list is only in this leader's memory: after
 //! an election, containers that are still stopped stay so, the outcome says that, and the next release starts them.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::ids::AppId;
@@ -25,8 +25,8 @@ pub(super) fn begin(api: &Arc<ApiContext>, mut starts: ContainerStarts) {
     }
     let api = api.clone();
     let list = api.starting.clone();
-    let forget = move |app: &AppId| _ = list.lock().unwrap_or_else(PoisonError::into_inner).remove(app);
-    api.starting.lock().unwrap_or_else(PoisonError::into_inner).extend(apps.iter().cloned());
+    let forget = move |app: &AppId| _ = list.lock().remove(app);
+    api.starting.lock().extend(apps.iter().cloned());
 
     system::tasks::spawn(async move {
         let master = api.cluster.unrestricted();

@@ -16,7 +16,8 @@ use views::json::results::{results_budget, run_results};
 
 use crate::context::ApiContext;
 use crate::handlers::changes;
-use crate::handlers::jobs::{job_id, run_id};
+use crate::handlers::job_runs::run_id;
+use crate::handlers::jobs::job_id;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
@@ -36,7 +37,7 @@ pub(crate) fn list(api: &ApiContext, job: &str, run: &str) -> ApiResult {
 /// `DELETE /v1/jobs/{jobId}/runs/{runId}/results`.
 pub(crate) async fn delete(api: &ApiContext, request: &ApiRequest, job: &str, run: &str) -> ApiResult {
     let run = run_id(&job_id(job)?, run)?;
-    super::jobs::check_submitter(api, request, &run)?;
+    super::run_owners::check_ending(api, request, &run)?;
     let group = GroupId::parse(&run.job.path()).map_err(|error| ApiError::bad_request(error.to_string()))?;
     changes::execute(api, Command::Store(StoreCommand::DeleteSaved { group, run })).await?;
     Ok(response::plain(StatusCode::NO_CONTENT, ""))

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use base::hex;
 use base::ids::GroupId;
+use base::ids::is_only_dots;
 use bytes::Bytes;
 use diagnosis::changes::removal_warnings;
 use identity::AccessToken;
@@ -137,6 +138,9 @@ pub(crate) async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiR
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_valid) {
         return Err(ApiError::unprocessable("name: give up to 64 letters, digits and the characters -_.@"));
     }
+    if is_only_dots(&name) {
+        return Err(ApiError::unprocessable("name: it can't consist only of dots"));
+    }
     let unix_user = request.query.get("unixUser");
     unix_user.map(check_unix_user).transpose()?;
     let now = now();
@@ -204,6 +208,7 @@ pub(crate) fn audit(api: &ApiContext, request: &ApiRequest) -> ApiResult {
         request: entry.by.request.clone(),
         subjects: entry.subjects.iter().map(ToString::to_string).collect(),
         refusal: entry.refusal.clone(),
+        refusal_code: entry.refusal_code.clone(),
         left_out: entry.left_out,
     });
     Ok(response::ok(&AuditPage { entries: entries.collect(), last_number: log.last_number() }))

@@ -38,7 +38,7 @@ pub(crate) fn get(api: &Arc<ApiContext>, request: &ApiRequest, job: &str, run: &
     let wait = wait_of(request)?;
     let run = AwaitedRun {
         api: api.clone(),
-        id: jobs::run_id(&jobs::job_id(job)?, run)?,
+        id: super::job_runs::run_id(&jobs::job_id(job)?, run)?,
         fields: if request.query.hides_values { FieldSet::ExtendedWithoutValues } else { FieldSet::Extended },
         with_dependents: request.query.flag("dependents", false),
     };
@@ -60,7 +60,7 @@ struct AwaitedRun {
 
 impl AwaitedRun {
     fn details(&self) -> ApiResult<RunDetails> {
-        jobs::shown_run(&self.api, &self.id, self.fields, self.with_dependents)
+        super::job_runs::shown_run(&self.api, &self.id, self.fields, self.with_dependents)
     }
 
     fn reason(&self) -> Option<QueuedRun> {
@@ -69,7 +69,7 @@ impl AwaitedRun {
             (cluster.state(), cluster.waiting_runs(), cluster.observed_conditions());
         let reason = RunWaits::of(&state, &waiting_runs, &agents).reason(state.runs.get(&self.id)?)?;
         let standings = cluster.standings(|owner| matches!(owner, Owner::Run(id) if **id == self.id));
-        Some(jobs::queued_run(&self.id, Some(reason), standings.of_run(&self.id)))
+        Some(super::job_runs::queued_run(&self.id, Some(reason), standings.of_run(&self.id)))
     }
 }
 

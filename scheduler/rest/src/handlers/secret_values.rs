@@ -42,24 +42,28 @@ enum Submission {
 }
 
 /// `PUT /v1/secrets/{secretName}`.
-pub(crate) async fn put(api: &ApiContext, name: &str, value: &Bytes) -> ApiResult {
+pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, name: &str, value: &Bytes) -> ApiResult {
     check_is_no_login(name)?;
+    check_has_last_part(&name_as_sent(request, name))?;
+    store(api, name, value).await
+}
+
+/// Saves a value, whatever the secret has had before.
+pub(super) async fn store(api: &ApiContext, name: &str, value: &Bytes) -> ApiResult {
     let key = key_for(api, value)?;
     let _changing = api.access_changes.lock().await;
     let state = api.cluster.unrestricted().state();
     let known = state.access.secrets.get(name).map(|known| &**known);
     let warnings = check_passwords(api, name, value)?;
-    let (mut secret, _) = submit(&key, name, known, value, Submission::Put(now()));
-    if !state.feature_level().since_0_5() {
-        secret = SecretRecord { sealed: secret.sealed, ..SecretRecord::default() };
-    }
+    let (secret, _) = submit(&key, name, known, value, Submission::Put(now()));
+
     changes::execute(api, Command::Access(AccessCommand::PutSecret { name: name.into(), secret })).await?;
     Ok(response::with_warnings(response::plain(StatusCode::NO_CONTENT, ""), warnings.as_slice()))
 }
 
 /// `POST /v1/secrets/{secretName}`.
 pub(crate) async fn offer(api: &ApiContext, request: &ApiRequest, name: &str, value: &Bytes) -> ApiResult {
-    own_group(api, name)?;
+    own_group(api, &name_as_sent(request, name))?;
     let age = request.query.get("ageMillis").map(str::parse::<u64>).transpose();
     let age = age.map_err(|_| ApiError::unprocessable("ageMillis must be a number"))?;
     let written_at = age.map(|age| Timestamp::from_millis(now().millis().saturating_sub(age)));
@@ -92,9 +96,24 @@ fn check_is_no_login(name: &str) -> ApiResult<()> {
     )))
 }
 
+/// Routes ignore a slash at the end of a path, but `shop/` must not become the cluster-wide secret `shop`.
+fn name_as_sent(request: &ApiRequest, name: &str) -> String {
+    let ends_with_slash = request.path.ends_with('/') || request.path.to_ascii_lowercase().ends_with("%2f");
+    if ends_with_slash { format!("{name}/") } else { name.to_owned() }
+}
+
+fn check_has_last_part(name: &str) -> ApiResult<()> {
+    let last = name.rsplit('/').next().unwrap_or_default();
+    if last.is_empty() || base::ids::is_only_dots(last) {
+        return Err(RefusalReason::from(AccessRefusal::InvalidSecret(name.into())).into());
+    }
+    Ok(())
+}
+
 /// Returns the group of a secret. Answers confirm a guess, so only those get one who could read the value in a task of their own.
 fn own_group(api: &ApiContext, name: &str) -> ApiResult<GroupId> {
     check_is_no_login(name)?;
+    check_has_last_part(name)?;
     let group =
         secret_group(name).ok_or_else(|| RefusalReason::from(AccessRefusal::InvalidSecret(name.into())))?;
     let own = api.cluster.token_group();
@@ -143,7 +162,11 @@ pub(super) fn of_release(api: &ApiContext, given: &[ReleasedSecret]) -> ApiResul
             },
         };
         let (mut secret, outcome) = submit(&key, name, known, &value, submission);
-        if outcome.outdated {
+        if outcome.outdated && known.is_some_and(is_from_put) {
+            found.warnings.push(format!(
+                "the secret {name} keeps the value of `secrets put`, which is newer than yours"
+            ));
+        } else if outcome.outdated {
             found.outdated.push(name.clone());
         } else if outcome.created || outcome.changed {
             // A value whose release never got through is not out of date, and may come again.
@@ -157,6 +180,11 @@ pub(super) fn of_release(api: &ApiContext, given: &[ReleasedSecret]) -> ApiResul
         }
     }
     Ok(found)
+}
+
+/// Whether the present value has come from [`put`], as after a leak, and not from a release.
+fn is_from_put(secret: &SecretRecord) -> bool {
+    secret.put_at > Some(Timestamp::default()) && secret.former.is_empty()
 }
 
 /// Refuses a value that would lock all users out of a route. Returns a warning if it locks some out, or will once a route uses it.

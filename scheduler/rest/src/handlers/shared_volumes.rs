@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use spec::task::volumes::VolumeKey;
-use state::feasibility::speaks;
 use state::{Agent, Command, RefusalReason, VolumeCommand, VolumeRefusal, VolumeStep};
 use transfer::{AgentCall, SyncStep, VolumeAction, VolumeCall};
 
@@ -15,9 +14,7 @@ use crate::requests::request::{ApiRequest, parse_json_of_any_type};
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
 
-/// The first version of the protocol with [`VolumeAction::Sync`].
-const SYNC_SINCE: u16 = 10;
-/// The first one with [`SyncStep::Replace`].
+/// The first version of the protocol with [`SyncStep::Replace`].
 const REPLACE_SINCE: u16 = 13;
 
 /// `POST /v1/volumes`.
@@ -33,14 +30,13 @@ pub(crate) async fn create(api: &ApiContext, request: &ApiRequest, body: &Bytes)
     let cluster = api.cluster.unrestricted();
     let conditions = cluster.agent_conditions().borrow().clone();
     let is_usable = |agent: &Agent| {
-        speaks(&agent.info.version, SYNC_SINCE)
-            && conditions.get(&agent.id).is_none_or(|found| found.reason_against(app.runtime()).is_none())
+        conditions.get(&agent.id).is_none_or(|found| found.reason_against(app.runtime()).is_none())
     };
     let on = cluster.state().agent_for_volume(&app, is_usable).map(|agent| agent.id.clone());
     let on = on.map_err(|reasons| {
         let reasons: BTreeSet<String> = reasons.iter().map(|reason| format!("; {}", reason.text())).collect();
         let reasons: String = reasons.into_iter().take(3).collect();
-        ApiError::conflict(format!("No agent of version 0.5 or later can run {}{reasons}", app.id))
+        ApiError::conflict(format!("No agent can run {}{reasons}", app.id))
     })?;
     let volume = VolumeKey::first_of_shared(&id);
     changes::execute(api, Command::Volume(VolumeCommand { volume, id: 0, step: VolumeStep::Create { on } }))
@@ -74,12 +70,8 @@ pub(crate) async fn sync(api: &ApiContext, request: &ApiRequest, id: &str) -> Ap
     volumes::check_answers(api, &claim.agent)?;
     if let Some(agent) = api.cluster.state().agents.get(&claim.agent) {
         let host = &agent.info.hostname;
-        if !speaks(&agent.info.version, SYNC_SINCE) {
-            return Err(ApiError::conflict(format!(
-                "Agents edit volumes since version 0.5: upgrade the one on {host}"
-            )));
-        }
-        if matches!(step, SyncStep::Replace { .. }) && !speaks(&agent.info.version, REPLACE_SINCE) {
+
+        if matches!(step, SyncStep::Replace { .. }) && agent.info.protocol() < REPLACE_SINCE {
             return Err(ApiError::conflict(format!(
                 "Agents set replaced files aside since version 0.8: upgrade the one on {host}"
             )));

@@ -196,6 +196,9 @@ pub(crate) async fn kill_many(api: &ApiContext, request: &ApiRequest, body: &Byt
     if options.scale {
         return scale(api, options.force, tasks_to_kill).await;
     }
+    for run in ids.iter().filter_map(TaskId::run).filter(|run| state.job(&run.job).is_some()) {
+        super::run_owners::check_ending(api, request, run)?;
+    }
     let (_, tasks_to_kill) = tasks_to_kill(&state)?;
     let with_volumes = || {
         let claims = state.claimed_by(&ids).into_iter().map(|claim| &claim.task);

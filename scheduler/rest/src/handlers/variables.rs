@@ -8,9 +8,7 @@ use base::time::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use spec::limits::SECRET_BYTES_MAX;
-use state::{
-    AccessCommand, Command, FeatureLevel, Requester, SecretRecord, secret_purpose, variables_secret,
-};
+use state::{AccessCommand, Command, Requester, SecretRecord, secret_purpose, variables_secret};
 
 use crate::context::ApiContext;
 use crate::handlers::rights::group_id;
@@ -47,9 +45,8 @@ impl StoredVariables {
         }
     }
 
-    fn encode(&self, level: FeatureLevel) -> Vec<u8> {
-        if level.since_0_7() { serde_json::to_vec(self) } else { serde_json::to_vec(&self.values) }
-            .unwrap_or_default()
+    fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
     }
 }
 
@@ -131,8 +128,7 @@ pub(crate) async fn change(api: &ApiContext, request: &ApiRequest, group: &str, 
     let mut command = Command::Access(if variables.is_empty() {
         AccessCommand::RemoveSecret { name: name.into() }
     } else {
-        let text =
-            StoredVariables { values: variables, changed_at }.encode(api.cluster.state().feature_level());
+        let text = StoredVariables { values: variables, changed_at }.encode();
         let sealed = secret_values::cluster_key(api)?.seal(&secret_purpose(&name), &text);
         AccessCommand::PutSecret {
             name: name.into(),

@@ -111,8 +111,7 @@ pub(super) async fn begin_restore(
 pub(crate) async fn backup(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let claim = find(api, id)?;
     check_answers(api, &claim.agent)?;
-    let budget =
-        request.query.flag("snapshot", false).then(|| snapshot_budget(api, request, &claim)).transpose()?;
+    let budget = request.query.flag("snapshot", false).then(|| snapshot_budget(request)).transpose()?;
     let stops = budget.is_none() && !request.query.flag("live", false);
     let state = api.cluster.unrestricted().state();
     for task in state.tasks_with_volumes(&claim).iter().filter(|task| stops && task.app.serves_data()) {
@@ -126,17 +125,8 @@ pub(crate) async fn backup(api: &ApiContext, request: &ApiRequest, id: &str) -> 
     Ok(response::download("application/x-tar", archive))
 }
 
-/// Returns for how many milliseconds a snapshot may freeze the tasks. Fails if their agent takes no snapshots.
-fn snapshot_budget(api: &ApiContext, request: &ApiRequest, claim: &VolumeClaim) -> ApiResult<u32> {
-    let state = api.cluster.unrestricted().state();
-    if let Some(agent) = state.agents.get(&claim.agent)
-        && !state::feasibility::speaks(&agent.info.version, spec::wire::VERSION_0_4 + 1)
-    {
-        return Err(ApiError::conflict(format!(
-            "Snapshots need version 0.5 on agent {}",
-            agent.info.hostname
-        )));
-    }
+/// Returns for how many milliseconds a snapshot may freeze the tasks.
+fn snapshot_budget(request: &ApiRequest) -> ApiResult<u32> {
     let Some(millis) = request.query.get("maxPauseMillis") else {
         return Ok(spec::app::MirrorPolicy::default().max_pause_millis);
     };
@@ -283,18 +273,16 @@ pub(crate) async fn revert(api: &ApiContext, id: &str) -> ApiResult {
 pub(crate) async fn cancel(api: &ApiContext, id: &str) -> ApiResult {
     let claim = find(api, id)?;
     let command = |id, step| Command::Volume(VolumeCommand { volume: claim.key(), id, step });
-    let can_dismiss = api.cluster.state().feature_level().since_0_5();
+
     match &claim.copies.transfer {
         Some(transfer) => {
             let step = VolumeStep::End { failure: Some("it was cancelled".to_owned()) };
             changes::execute(api, command(transfer.id, step)).await?;
             api.cluster.unrestricted().volumes.changed.notify_one();
         }
-        None if can_dismiss && claim.copies.failure.is_some() && !claim.copies.is_failure_dismissed => {}
+        None if claim.copies.failure.is_some() && !claim.copies.is_failure_dismissed => {}
         None => return Err(ApiError::conflict("No backup, restore or move of the volume is in progress")),
     }
-    if can_dismiss {
-        changes::execute(api, command(0, VolumeStep::DismissFailure)).await?;
-    }
+    changes::execute(api, command(0, VolumeStep::DismissFailure)).await?;
     describe(api, &claim, StatusCode::OK)
 }

@@ -17,15 +17,14 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use spec::app::App;
+use spec::explain::text_mask::TextMask;
 use spec::task::template::TemplateContainer;
 use spec::wire::{HealthReport, TaskState};
 use state::{Agent, Condition, Deployment, Event, KillReason, State, Task, TaskFailure};
 use views::json::deployment::{current_step, event_plan, plan_apps};
 use views::json::pod::{endpoint_statuses, shown_containers};
 use views::json::shares::eviction_info;
-use views::json::task::{
-    condition_name, container_report, container_state, ip_addresses, mesos_state, state_names,
-};
+use views::json::task::{container_report, container_state, ip_addresses, mesos_state, state_names};
 use views::lookup::task_host;
 use views::request::embed::FieldSet;
 
@@ -97,7 +96,7 @@ impl SseEvent {
     }
 
     /// A client has changed a single app.
-    pub fn api_post(client_ip: &str, uri: &str, app: Arc<App>, at: Timestamp) -> Self {
+    pub(crate) fn api_post(client_ip: &str, uri: &str, app: Arc<App>, at: Timestamp) -> Self {
         let (event_type, client_ip, uri) = ("api_post_event", json!(client_ip), json!(uri));
         let start = format!("{{\"clientIp\":{client_ip},\"uri\":{uri},\"appDefinition\":");
         let end = format!(",\"eventType\":\"{event_type}\",\"timestamp\":\"{at}\"}}\r\n\r\n");
@@ -121,6 +120,15 @@ impl SseEvent {
     pub fn missed(after: u64, up_to: u64, at: Timestamp) -> Self {
         Self::new("gantry_events_missed", at, MissedEvents { after, up_to })
     }
+}
+
+/// Returns a health check without passwords, since all clients get the same text of an event.
+fn masked_check(app: &App, check: &spec::app::HealthCheck) -> serde_json::Value {
+    let mut shown = json!(check);
+    if shown.get("command").is_some() {
+        TextMask::of(&json!({"env": app.env, "labels": app.labels})).apply(&mut shown);
+    }
+    shown
 }
 
 /// Returns the frame of an event with these fields.
@@ -194,7 +202,7 @@ impl EventBuilder<'_> {
                 vec![self.event("group_change_success", fields)]
             }
             Event::TaskPlaced { task } => {
-                vec![self.instance_changed(task, condition_name(task.condition))]
+                vec![self.instance_changed(task, task.condition.name())]
             }
             Event::TaskKill { task, reason: KillReason::Unhealthy } => vec![self.unhealthy_kill(task)],
             Event::TaskChanged { task, message } => self.task_changed(task, message),
@@ -228,6 +236,7 @@ impl EventBuilder<'_> {
             | Event::Evicted { .. }
             | Event::QuotaChanged { .. }
             | Event::TimeSetBack
+            | Event::OpeningsChanged
             | Event::TaskStartable { .. }
             | Event::TaskKill { .. }
             | Event::TaskExpunged { .. }
@@ -290,8 +299,11 @@ impl EventBuilder<'_> {
             return Vec::new();
         }
         let added = |check| {
-            let fields =
-                AppEvent { version: Some(app.version), health_check: Some(json!(check)), ..of_app(&app.id) };
+            let fields = AppEvent {
+                version: Some(app.version),
+                health_check: Some(masked_check(app, check)),
+                ..of_app(&app.id)
+            };
             self.event("add_health_check_event", fields)
         };
         app.health_checks.iter().map(added).collect()
@@ -352,7 +364,7 @@ impl EventBuilder<'_> {
     /// while it is unreachable, and `TASK_KILLING` only where that is enabled. Here load balancers get
     /// `TASK_KILLING` when the end of a task is delayed, so that they stop using the task in time.
     fn task_changed(&self, task: &Task, message: &str) -> Vec<SseEvent> {
-        let changed = self.instance_changed(task, condition_name(task.condition));
+        let changed = self.instance_changed(task, task.condition.name());
         let has_no_update = match task.condition {
             Condition::Killing => !task.kill_delayed,
             condition => matches!(condition, Condition::Provisioned | Condition::UnreachableInactive),
@@ -417,7 +429,7 @@ impl EventBuilder<'_> {
     fn health_check_failed(&self, task: &Task, check: &spec::app::HealthCheck) -> SseEvent {
         let fields = AppEvent {
             task_id: Some(task.id.instance.to_string()),
-            health_check: Some(json!(check)),
+            health_check: Some(masked_check(&task.app, check)),
             ..of_app(&task.app.id)
         };
         self.event("failed_health_check_event", fields)

@@ -49,12 +49,12 @@ impl Samples {
     }
 
     /// Adds one of several gauges with the same name, which these labels tell apart.
-    pub fn gauge_with(&mut self, name: &str, labels: &[(&'static str, &str)], value: f64) {
+    pub(crate) fn gauge_with(&mut self, name: &str, labels: &[(&'static str, &str)], value: f64) {
         self.push(name, MetricKind::Gauge, labels, value);
     }
 
     /// Adds one of several counters with the same name, which these labels tell apart.
-    pub fn counter_with(&mut self, name: &str, labels: &[(&'static str, &str)], value: f64) {
+    pub(crate) fn counter_with(&mut self, name: &str, labels: &[(&'static str, &str)], value: f64) {
         self.push(name, MetricKind::Counter, labels, value);
     }
 
@@ -64,7 +64,7 @@ impl Samples {
     }
 
     /// Adds one of several histograms with the same name, which these labels tell apart.
-    pub fn histogram_with(
+    pub(crate) fn histogram_with(
         &mut self,
         name: &str,
         labels: &[(&'static str, &str)],

@@ -1,9 +1,10 @@
 //! Follows who leads. A request may wait for an election, but not longer than an election takes.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use master::context::{Leadership, MasterContext};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -42,7 +43,7 @@ impl LeaderWatch {
     }
 
     fn record(&self, has_leader: bool, now: Instant) {
-        let mut leaderless = self.leaderless_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leaderless = self.leaderless_since.lock();
         *leaderless = if has_leader { None } else { leaderless.or(Some(now)) };
     }
 
@@ -57,14 +58,14 @@ impl LeaderWatch {
     }
 
     /// Returns until when a request may wait if no leader can answer it now.
-    pub fn wait_deadline(&self) -> Instant {
-        let leaderless = *self.leaderless_since.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn wait_deadline(&self) -> Instant {
+        let leaderless = *self.leaderless_since.lock();
         leaderless.unwrap_or_else(Instant::now) + ELECTION_WAIT
     }
 
     /// Waits for a leader other than that of `tried`, or for another term. Returns `false` if there is none
     /// by `deadline`.
-    pub async fn wait_for_other(&self, tried: &Leadership, deadline: Instant) -> bool {
+    pub(crate) async fn wait_for_other(&self, tried: &Leadership, deadline: Instant) -> bool {
         let mut leadership = self.watch_leadership();
         let other = leadership.wait_for(|now| has_leader(now) && now != tried);
         matches!(tokio::time::timeout_at(deadline, other).await, Ok(Ok(_)))
@@ -86,7 +87,7 @@ mod tests {
     }
 
     async fn settled(election: &LeaderWatch, leaderless: bool) {
-        while election.leaderless_since.lock().unwrap().is_some() != leaderless {
+        while election.leaderless_since.lock().is_some() != leaderless {
             tokio::task::yield_now().await;
         }
     }

@@ -2,10 +2,11 @@
 //! clients that ask for the same name share it. While the names change faster than clients get a slot, one answer serves
 //! all that have asked before it was begun. So the work does not grow with the number of clients.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use dns::{ListedService, SharedZone, Zone};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use spec::primitives::lru::LruCache;
 
@@ -128,7 +129,7 @@ impl NameAnswers {
     }
 
     fn lock(&self) -> MutexGuard<'_, KeptAnswers> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 }
 

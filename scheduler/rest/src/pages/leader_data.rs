@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{Request, StatusCode, Uri, header};
+use axum::http::{Request, Uri, header};
 use axum::response::Response;
 use base::ids::{AppId, Owner};
 use bytes::Bytes;
@@ -35,8 +35,7 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// What the leader knows and other masters do not. Masters of different versions send it to each other during an upgrade:
 /// a field that was renamed is missing there, and the page says that the leader did not answer. So this type and those in
-/// it keep the names of their fields, and new fields have a default. Older leaders that do not have it at all make whole
-/// pages for other masters ([`page_of_older_leader`]).
+/// it keep the names of their fields, and new fields have a default.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct LeaderData {
@@ -158,22 +157,11 @@ async fn ask(
     let response = async {
         let response =
             api.leader_proxy.send(&api.leader_watch, &to_leader, Bytes::new(), leader).await.ok()?;
-        // Masters that have the data answer this for every page, also for one that names nothing.
-        if response.status() == StatusCode::NOT_FOUND {
-            return Some(Err(StateFreshness::OlderLeader));
-        }
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await.ok()?;
-        serde_json::from_slice(&body.to_bytes()).ok().map(Ok)
-    };
-    timeout(LEADER_TIMEOUT, response).await.ok().flatten().unwrap_or(Err(StateFreshness::Unknown))
-}
 
-/// Asks an older leader for the whole page. `None` if it does not answer in time, does not have the page, or has no web UI.
-pub(super) async fn page_of_older_leader(api: &ApiContext, request: &ApiRequest) -> Option<Response> {
-    let leadership = api.leader_watch.current_leadership();
-    let leader = KnownLeader { http: leadership.leader_http.as_deref()?, leadership: &leadership };
-    let sent = api.leader_proxy.send(&api.leader_watch, request, Bytes::new(), leader);
-    timeout(LEADER_TIMEOUT, sent).await.ok()?.ok().filter(|page| page.status() == StatusCode::OK)
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await.ok()?;
+        serde_json::from_slice(&body.to_bytes()).ok()
+    };
+    timeout(LEADER_TIMEOUT, response).await.ok().flatten().ok_or(StateFreshness::Unknown)
 }
 
 /// Waits until this master has applied the log up to `index`, so that a page shows the change after which it was asked

@@ -47,11 +47,7 @@ pub(super) async fn page(
         Err(error) => return ApiError::unauthenticated(error.to_string()).into_response(),
     };
     let (leader_data, freshness) = LeaderData::fetch(api, request, route).await;
-    if freshness == StateFreshness::OlderLeader
-        && let Some(page) = leader_data::page_of_older_leader(api, request).await
-    {
-        return page;
-    }
+
     let inputs = PageInputs { route, leader_data, freshness, viewer: ui::Viewer { principal, refusal } };
     let (html, is_found) = with_context(api, request, inputs, |context| ui::render(context, route));
     let status = if is_found { StatusCode::OK } else { StatusCode::NOT_FOUND };

@@ -33,7 +33,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Reads the body, unless that was done before. A large one counts until the response is made.
-    pub async fn read_body(&mut self, unread: &mut Option<Body>) -> ApiResult<Option<Bytes>> {
+    pub(crate) async fn read_body(&mut self, unread: &mut Option<Body>) -> ApiResult<Option<Bytes>> {
         if unread.is_none() {
             return Ok(None);
         }

@@ -35,14 +35,22 @@ pub(super) fn check_rights(
     target: &RouteMatch,
     decision: &Decision,
 ) -> ApiResult<Arc<ApiContext>> {
-    // The leader checks the rights for requests that this master passes on, but does not see whether clients use TLS.
-    if !decision.is_served_here() && request.principal != Err(AuthenticationError::NoTls) {
+    // The leader checks the rights for requests that this master passes on, but does not see the connections of their clients.
+    let is_refused_here =
+        matches!(request.principal, Err(AuthenticationError::NoTls | AuthenticationError::OtherUser));
+    if !decision.is_served_here() && !is_refused_here {
         return Ok(api.clone());
     }
     let administrators =
         || api.cluster.state().access.administrators(now()).map(ToString::to_string).collect();
     let (permission, reads) = (target.route.permission, request.is_read());
-    if let Err(refusal) = permission.check(&request.principal, reads, &target.id, administrators) {
+    let check_run = |()| match permission.entered_run(reads, &target.id) {
+        Some(run) => crate::handlers::run_owners::check_entering(api, request, &run),
+        None => Ok(()),
+    };
+    if let Err(refusal) =
+        permission.check(&request.principal, reads, &target.id, administrators).and_then(check_run)
+    {
         check_principal(api, request)?;
         api.refusals.record(api.cluster.unrestricted(), request, refusal.text());
         return Err(refusal);

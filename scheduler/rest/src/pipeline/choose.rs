@@ -34,12 +34,12 @@ pub(super) enum Decision {
 
 impl Decision {
     /// Whether this master calls the handler.
-    pub fn is_served_here(&self) -> bool {
+    pub(crate) fn is_served_here(&self) -> bool {
         matches!(self, Self::Serve | Self::ServeConsistent | Self::ServeStale)
     }
 
     /// Whether the body is read. That of a GET or HEAD request is ignored (clients.md rule 6).
-    pub fn needs_body(&self, method: &Method) -> bool {
+    pub(crate) fn needs_body(&self, method: &Method) -> bool {
         let is_answered = matches!(self, Self::Serve | Self::ServeConsistent | Self::Proxy(_));
         is_answered && !matches!(*method, Method::GET | Method::HEAD)
     }
@@ -165,7 +165,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Waits until another attempt can be made. Returns the refusal of the request if none can.
-    pub async fn wait_for_next(
+    pub(crate) async fn wait_for_next(
         &mut self,
         api: &ApiContext,
         tried: &Leadership,

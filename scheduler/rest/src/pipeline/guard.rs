@@ -1,4 +1,4 @@
-//! Refuses requests for an unknown host name, those that a page of another site causes a browser to send, and huge queries.
+//! Refuses requests for an unknown host name, those that a page of another site causes a browser to send, and huge heads.
 //!
 //! Cross-site writes: the API listens on loopback by default, where a browser on the same machine reaches it, so a page of
 //! any site could send a POST, or open a WebSocket and run a command. Browsers add `Origin` to such requests, and one that
@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, Method, header};
 use views::request::query_params::QueryParams;
 
 use crate::context::ApiContext;
-use crate::limits::HTTP_PARAMETERS_MAX;
+use crate::limits::{HTTP_HEAD_BYTES_MAX, HTTP_PARAMETERS_MAX};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::routes::HostCheck;
@@ -21,7 +21,19 @@ pub(super) fn check(api: &ApiContext, request: &ApiRequest, hosts: HostCheck) ->
         api.allowed_hosts.check(request, api.cluster.unrestricted())?;
     }
     check_origin(request)?;
+    check_head_size(request)?;
     check_query_size(&request.query)
+}
+
+/// The server's buffer bounds only what one read adds to, so it lets a head pass that arrives at once.
+fn check_head_size(request: &ApiRequest) -> ApiResult<()> {
+    let headers =
+        request.headers.iter().map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
+    if request.target.len() + headers.sum::<usize>() <= HTTP_HEAD_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!("the request line and the headers can have at most {HTTP_HEAD_BYTES_MAX} bytes");
+    Err(ApiError::head_too_large(message))
 }
 
 /// Returns whether a browser has sent the request. Browsers add `Accept-Language` to every request, and a page can change

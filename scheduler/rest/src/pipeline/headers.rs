@@ -19,6 +19,7 @@ pub(super) fn with_own(api: &ApiContext, leadership: &Leadership, mut response: 
     headers.insert(header::CACHE_CONTROL, no_store);
     headers.insert(header::PRAGMA, HeaderValue::from_static("no-cache"));
     headers.insert(header::EXPIRES, HeaderValue::from_static("0"));
+    headers.insert(base::releases::LEVEL_HEADER, u16::from(state::FeatureLevel::NEWEST.number()).into());
     if !leadership.leading {
         return response;
     }

@@ -7,7 +7,6 @@ mod forward;
 mod guard;
 mod handle;
 mod headers;
-mod older_masters;
 
 use std::sync::Arc;
 
@@ -79,7 +78,7 @@ async fn respond(
                 continue;
             }
         }
-        older_masters::check(api, request, target, &body)?;
+
         let work = request.client.activity.work();
         let attempt = if decision.is_served_here() {
             authorize::check_principal(api, request)?;

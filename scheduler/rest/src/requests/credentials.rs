@@ -30,6 +30,11 @@ pub(crate) enum AuthenticationError {
         HOW_TO_CONNECT
     )]
     UnknownForm,
+    #[error(
+        "Another user of this machine has started this cluster. They can give you an access token with `clusterctl tokens create \
+         deploy`, which you put into CLUSTERCTL_TOKEN"
+    )]
+    OtherUser,
 }
 
 /// Returns the hash of the access token in the headers of a request; `None` if they have no credentials. The form `token=` is

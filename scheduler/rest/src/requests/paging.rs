@@ -38,7 +38,7 @@ impl<K: Ord + Display> RequestedPage<K> {
     }
 
     /// Whether the request asks for the whole list.
-    pub fn is_whole_list(&self) -> bool {
+    pub(crate) fn is_whole_list(&self) -> bool {
         self.limit.is_none() && self.after.is_none()
     }
 

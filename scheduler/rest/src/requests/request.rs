@@ -2,7 +2,6 @@
 //!
 //! A body takes at most [`BODY_BYTES_MAX`] of memory.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use api::limits::BODY_BYTES_MAX;
@@ -14,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
 use identity::TokenHash;
+use parking_lot::Mutex;
 use serde_json::Value;
 use spec::explain::document_hints::syntax_error;
 use transfer::TransferBody;
@@ -96,24 +96,24 @@ impl ApiRequest {
     }
 
     /// Keeps the body of an upload for [`Self::take_upload`].
-    pub fn set_upload(&mut self, body: Body) {
+    pub(crate) fn set_upload(&mut self, body: Body) {
         let body =
             if body.is_end_stream() { TransferBody::default() } else { TransferBody::of_request(body) };
         self.upload = Mutex::new(Some(body));
     }
 
     /// Takes the body of an upload. It is empty after the first call.
-    pub fn take_upload(&self) -> TransferBody {
-        self.upload.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or_default()
+    pub(crate) fn take_upload(&self) -> TransferBody {
+        self.upload.lock().take().unwrap_or_default()
     }
 
     /// Whether the request can be handled or passed on once more.
-    pub fn is_repeatable(&self) -> bool {
-        !self.is_upload() || self.upload.lock().is_ok_and(|upload| upload.is_some())
+    pub(crate) fn is_repeatable(&self) -> bool {
+        !self.is_upload() || self.upload.lock().is_some()
     }
 
     /// Sets who has sent the request.
-    pub fn set_principal(&mut self, principal: Result<Principal, AuthenticationError>) {
+    pub(crate) fn set_principal(&mut self, principal: Result<Principal, AuthenticationError>) {
         self.query.hides_values = !principal.as_ref().is_ok_and(Principal::sees_values);
         self.principal = principal;
     }
@@ -125,12 +125,12 @@ impl ApiRequest {
     }
 
     /// Returns whether the request reads, or only says what a change would do.
-    pub fn changes_nothing(&self) -> bool {
+    pub(crate) fn changes_nothing(&self) -> bool {
         self.is_read() || self.cost == Cost::Plan || self.query.flag("dryRun", false)
     }
 
     /// Returns whether the client takes JSON. A client that does not say what it takes does.
-    pub fn accepts_json(&self) -> bool {
+    pub(crate) fn accepts_json(&self) -> bool {
         let accepted = self.headers.get_all(header::ACCEPT).iter().filter_map(|kinds| kinds.to_str().ok());
         let kinds = accepted.flat_map(|kinds| kinds.split(','));
         let kinds = kinds.map(|kind| kind.split(';').next().unwrap_or_default().trim());
@@ -261,7 +261,7 @@ impl JsonDocument {
     }
 
     /// Parses the JSON body of a request and ignores its content type.
-    pub fn parse_of_any_type(body: &Bytes) -> ApiResult<Self> {
+    pub(crate) fn parse_of_any_type(body: &Bytes) -> ApiResult<Self> {
         Ok(Self { json: parse_json_of_any_type(body)?, is_large: is_large(body) })
     }
 }

@@ -11,7 +11,6 @@ use master::certificates::CreateError;
 use master::context::{CommandError, MembershipError};
 use serde_json::{Value, json};
 use spec::explain::document_hints::explain;
-use spec::explain::spelling::respelt;
 use spec::validation::violation::{OTHER_ERRORS_MESSAGE, Violation, Violations};
 use spec::wire::StreamError;
 use state::{AccessRefusal, GroupRefusal, JobRefusal, RefusalReason, SharedLimit, TrustRefusal};
@@ -79,17 +78,17 @@ impl ApiError {
     }
 
     /// 404 of a read, with an empty `details`.
-    pub fn not_found(message: impl Into<String>) -> Self {
+    pub(crate) fn not_found(message: impl Into<String>) -> Self {
         Self::not_found_by_change(message).with(|body| body.details = Some(ErrorDetails::Fields(Vec::new())))
     }
 
     /// 404 of a change, without `details`.
-    pub fn not_found_by_change(message: impl Into<String>) -> Self {
+    pub(crate) fn not_found_by_change(message: impl Into<String>) -> Self {
         Self::message(StatusCode::NOT_FOUND, message)
     }
 
     /// 404 for an app that does not exist.
-    pub fn no_app(id: &str) -> Self {
+    pub(crate) fn no_app(id: &str) -> Self {
         Self::not_found(format!("App '{id}' does not exist"))
     }
 
@@ -99,13 +98,18 @@ impl ApiError {
     }
 
     /// 404 for a task that does not exist.
-    pub fn no_task(id: &str) -> Self {
+    pub(crate) fn no_task(id: &str) -> Self {
         Self::not_found(format!("Task '{id}' does not exist"))
     }
 
     /// 400.
-    pub fn bad_request(message: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(message: impl Into<String>) -> Self {
         Self::message(StatusCode::BAD_REQUEST, message)
+    }
+
+    /// 431.
+    pub(crate) fn head_too_large(message: impl Into<String>) -> Self {
+        Self::message(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, message)
     }
 
     /// 401.
@@ -124,13 +128,13 @@ impl ApiError {
     }
 
     /// 422 for an invalid argument.
-    pub fn unprocessable(message: impl Into<String>) -> Self {
+    pub(crate) fn unprocessable(message: impl Into<String>) -> Self {
         Self::message(StatusCode::UNPROCESSABLE_ENTITY, message)
     }
 
     /// Adds to the refusal of an invalid document its errors in words, and what to write instead, for people who see the error as
     /// it is.
-    pub fn with_hints(mut self, document: &Value) -> Self {
+    pub(crate) fn with_hints(mut self, document: &Value) -> Self {
         if matches!(self.status, StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY) {
             self.body.hints = Some(explain(document, &json!(self.body)));
             self.body.grants.append(&mut self.grants);
@@ -153,34 +157,34 @@ impl ApiError {
     }
 
     /// 400 for a body that is not JSON; `details` is the parser's message.
-    pub fn invalid_json(parser: impl Into<String>) -> Self {
+    pub(crate) fn invalid_json(parser: impl Into<String>) -> Self {
         Self::bad_request("Invalid JSON")
             .with(|body| body.details = Some(ErrorDetails::Parser(parser.into())))
     }
 
     /// 400 for a missing body.
-    pub fn missing_body() -> Self {
+    pub(crate) fn missing_body() -> Self {
         Self::invalid_json("No content to map due to end-of-input")
             .with(|body| body.message = "Please specify data in JSON format".to_owned())
     }
 
     /// 413.
-    pub fn body_too_large(limit: usize) -> Self {
+    pub(crate) fn body_too_large(limit: usize) -> Self {
         Self::message(StatusCode::PAYLOAD_TOO_LARGE, format!("The body is larger than {limit} bytes"))
     }
 
     /// 406.
-    pub fn not_acceptable() -> Self {
+    pub(crate) fn not_acceptable() -> Self {
         Self::message(StatusCode::NOT_ACCEPTABLE, "Not Acceptable")
     }
 
     /// 415.
-    pub fn unsupported_media_type() -> Self {
+    pub(crate) fn unsupported_media_type() -> Self {
         Self::message(StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported Media Type")
     }
 
     /// 405 for a resource that has only these methods.
-    pub fn method_not_allowed(methods: String) -> Self {
+    pub(crate) fn method_not_allowed(methods: String) -> Self {
         Self {
             allowed_methods: methods.into(),
             ..Self::message(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed")
@@ -188,14 +192,14 @@ impl ApiError {
     }
 
     /// 405 of the event stream, which Marathon's servlet words differently.
-    pub fn not_event_stream() -> Self {
+    pub(crate) fn not_event_stream() -> Self {
         let message = "HTTP method GET is not supported by this URL";
         Self { allowed_methods: "GET, HEAD".into(), ..Self::message(StatusCode::METHOD_NOT_ALLOWED, message) }
     }
 
     /// 404 for a path that the API does not have. Marathon returns 500, and its Go client takes a master that
     /// returns that for dead.
-    pub fn unknown_route() -> Self {
+    pub(crate) fn unknown_route() -> Self {
         Self::message(StatusCode::NOT_FOUND, "URI not found")
     }
 
@@ -205,12 +209,12 @@ impl ApiError {
     }
 
     /// 404 for a path or a method that Metronome's API does not have.
-    pub fn unknown_job_route(path: &str) -> Self {
+    pub(crate) fn unknown_job_route(path: &str) -> Self {
         Self::not_found_by_change("Unknown route.").with(|body| body.request_path = Some(path.to_owned()))
     }
 
     /// Gives the refusal of a body that is not JSON the text that Metronome has for it (metronome.md section 0).
-    pub fn with_text_of_metronome(mut self, path: &str) -> Self {
+    pub(crate) fn with_text_of_metronome(mut self, path: &str) -> Self {
         if let Some(ErrorDetails::Parser(parser)) = &self.body.details {
             let (message, request_path) = (format!("Invalid Json: {parser}"), Some(path.to_owned()));
             *self.body = ErrorBody { message, request_path, ..ErrorBody::default() };
@@ -219,20 +223,20 @@ impl ApiError {
     }
 
     /// 404 for a run that does not exist.
-    pub fn no_run(job: &JobId, name: &str) -> Self {
+    pub(crate) fn no_run(job: &JobId, name: &str) -> Self {
         Self::not_found_by_change("Job Run not found")
             .with(|body| (body.job_spec, body.id) = (Some(job.to_string()), Some(name.to_owned())))
     }
 
     /// 403 for a change that a web page of another site sends.
-    pub fn cross_site() -> Self {
+    pub(crate) fn cross_site() -> Self {
         let message =
             "A request from a web page of another site is refused: Origin is not the address of this API";
         Self::forbidden(message)
     }
 
     /// 421 for a request to a host name that is not known to belong to a master.
-    pub fn unknown_host(name: &str) -> Self {
+    pub(crate) fn unknown_host(name: &str) -> Self {
         let message = format!(
             "The host name {name:?} is not allowed here. Ask by IP address, or start the masters with \
              --allowed-host {name}"
@@ -251,12 +255,12 @@ impl ApiError {
     }
 
     /// 503 for a reason that a leader does not remove, such as too much to do.
-    pub fn try_later(message: impl Into<String>) -> Self {
+    pub(crate) fn try_later(message: impl Into<String>) -> Self {
         Self { try_later: true, ..Self::unavailable(message) }
     }
 
     /// 503: requests that take long wait for a free slot, and this one got none.
-    pub fn no_slot() -> Self {
+    pub(crate) fn no_slot() -> Self {
         Self::try_later(
             "The master is busy with requests that take long. Too many of yours wait already, or this one has waited for \
              too long: try again in a few seconds",
@@ -264,12 +268,12 @@ impl ApiError {
     }
 
     /// 503: the agent of the task cannot be asked now.
-    pub fn agent_missing(message: impl Into<String>) -> Self {
+    pub(crate) fn agent_missing(message: impl Into<String>) -> Self {
         Self { lacks_agent: true, ..Self::unavailable(message) }
     }
 
     /// 503 without `Retry-After`: the agent of the task is lost or was removed, so clients do not wait for it.
-    pub fn agent_lost(message: impl Into<String>) -> Self {
+    pub(crate) fn agent_lost(message: impl Into<String>) -> Self {
         Self { is_retryable: false, ..Self::agent_missing(message) }
     }
 
@@ -279,12 +283,12 @@ impl ApiError {
     }
 
     /// 503 for a request from a master that takes this one for the leader.
-    pub fn not_leading() -> Self {
+    pub(crate) fn not_leading() -> Self {
         Self { not_leader: true, ..Self::unavailable("This master does not lead") }
     }
 
     /// 503: the read barrier failed, so the state of this master may be out of date.
-    pub fn read_barrier_failed(error: &CommandError) -> Self {
+    pub(crate) fn read_barrier_failed(error: &CommandError) -> Self {
         match error {
             CommandError::NotLeader => Self { not_leader: true, ..Self::unavailable(error.to_string()) },
             CommandError::Busy => Self::try_later(error.to_string()),
@@ -299,35 +303,35 @@ impl ApiError {
     }
 
     /// 502 with Marathon's text: the request has passed this master before.
-    pub fn proxy_loop() -> Self {
+    pub(crate) fn proxy_loop() -> Self {
         Self::message(StatusCode::BAD_GATEWAY, "Detected proxying loop.").retryable()
     }
 
     /// 502 with Marathon's text: the leader does not accept connections.
-    pub fn leader_refused() -> Self {
+    pub(crate) fn leader_refused() -> Self {
         Self::message(StatusCode::BAD_GATEWAY, "Connection to leader refused.")
     }
 
     /// 502 with Marathon's text: the leader closed the connection before it responded.
-    pub fn leader_disconnected() -> Self {
+    pub(crate) fn leader_disconnected() -> Self {
         Self::message(StatusCode::BAD_GATEWAY, "Failed to successfully establish a connection to the leader.")
     }
 
     /// 502 for a read during which two leaders closed the connection. It has no `Retry-After`, because the
     /// read may be the cause.
-    pub fn read_not_retried() -> Self {
+    pub(crate) fn read_not_retried() -> Self {
         let message = "Two leaders in turn broke off while they answered this request, so it is not sent to a third. \
                        Look at the logs of the masters before you repeat it.";
         Self::message(StatusCode::BAD_GATEWAY, message)
     }
 
     /// 504 with Marathon's text: the leader did not respond in time.
-    pub fn gateway_timeout() -> Self {
+    pub(crate) fn gateway_timeout() -> Self {
         Self::message(StatusCode::GATEWAY_TIMEOUT, "Connection to leader timed out.")
     }
 
     /// Marks the error as one without effect. Only such errors have `Retry-After`.
-    pub fn retryable(self) -> Self {
+    pub(crate) fn retryable(self) -> Self {
         Self { is_retryable: true, ..self }
     }
 
@@ -362,7 +366,7 @@ impl ApiError {
     }
 
     /// Returns whether nothing was changed because this master does not lead.
-    pub fn is_not_leader(&self) -> bool {
+    pub(crate) fn is_not_leader(&self) -> bool {
         self.not_leader
     }
 
@@ -394,8 +398,7 @@ impl ApiError {
 }
 
 impl From<Violations> for ApiError {
-    fn from(mut violations: Violations) -> Self {
-        violations.list.iter_mut().for_each(|violation| violation.message = respelt(&violation.message));
+    fn from(violations: Violations) -> Self {
         let body = serde_json::from_value(violations.to_json()).unwrap_or_default();
         Self { body, grants: violations.grants().into_iter().flatten().collect(), ..Self::unprocessable("") }
     }
@@ -439,7 +442,6 @@ impl From<StreamError> for ApiError {
             StreamError::NotFound(reason) => Self::not_found(reason),
             StreamError::Unavailable(reason) => Self::agent_missing(reason),
             StreamError::Unsupported(reason) => Self::unprocessable(reason),
-            StreamError::Outdated(reason) => Self::conflict(reason),
         }
     }
 }
@@ -468,7 +470,7 @@ impl From<MembershipError> for ApiError {
 
 impl From<RefusalReason> for ApiError {
     fn from(refusal: RefusalReason) -> Self {
-        let message = respelt(&refusal);
+        let message = refusal.to_string();
         match refusal {
             RefusalReason::AppExists(_) | RefusalReason::AgentBusy(_) => Self::conflict(message),
             RefusalReason::NoApp(_) => Self::not_found_by_change(message),
@@ -519,12 +521,13 @@ impl From<RefusalReason> for ApiError {
 
 impl From<AccessRefusal> for ApiError {
     fn from(refusal: AccessRefusal) -> Self {
-        let message = respelt(&refusal);
+        let message = refusal.to_string();
         match refusal {
             AccessRefusal::OtherGroup { .. } => Self::forbidden(message),
             AccessRefusal::NoToken(_)
             | AccessRefusal::NoPolicy(_)
             | AccessRefusal::NoQuota(_)
+            | AccessRefusal::NoOpening(_)
             | AccessRefusal::NoSecret(_) => Self::not_found(message),
             AccessRefusal::OnlyForRoot(_) | AccessRefusal::InvalidSecret(_) => Self::unprocessable(message),
             AccessRefusal::TokenExists(_)
@@ -532,6 +535,7 @@ impl From<AccessRefusal> for ApiError {
             | AccessRefusal::NoAdministrator
             | AccessRefusal::TooManyPolicies(_)
             | AccessRefusal::TooManyQuotas(_)
+            | AccessRefusal::TooManyOpenings(_)
             | AccessRefusal::TooManySecrets(_) => Self::conflict(message),
         }
     }
@@ -539,7 +543,7 @@ impl From<AccessRefusal> for ApiError {
 
 impl From<GroupRefusal> for ApiError {
     fn from(refusal: GroupRefusal) -> Self {
-        let message = respelt(&refusal);
+        let message = refusal.to_string();
         match refusal {
             GroupRefusal::GroupExists(_) | GroupRefusal::AppExists(_) => Self::conflict(message),
             GroupRefusal::NoGroup(_) => Self::not_found_by_change(message),
@@ -559,14 +563,17 @@ impl From<GroupRefusal> for ApiError {
 /// Errors of Metronome's API (metronome.md section 1).
 impl From<JobRefusal> for ApiError {
     fn from(refusal: JobRefusal) -> Self {
-        let message = respelt(&refusal);
+        let message = refusal.to_string();
         let not_found =
             |id: &str| Self::not_found_by_change(&message).with(|body| body.id = Some(id.to_owned()));
         match &refusal {
             JobRefusal::NoJob(id) => not_found(id.as_str()),
             JobRefusal::NoSchedule(id) => not_found(id),
             JobRefusal::NoRun(id) => Self::no_run(&id.job, id.name()),
-            JobRefusal::ColleaguesRun { .. } => Self::forbidden(message),
+            // The refusal's own text is part of the stored audit log, so it stays as released.
+            JobRefusal::ColleaguesRun { run, owner, action } => Self::forbidden(format!(
+                "The run {run} belongs to {owner}. Only they or an operator may {action}"
+            )),
             JobRefusal::UnknownDependencies(_)
             | JobRefusal::Cycle
             | JobRefusal::TooManyDependencies(_)

@@ -8,7 +8,7 @@ use base::ids::DeploymentId;
 use base::time::Timestamp;
 use serde::Serialize;
 use spec::validation::violation::Violation;
-use state::{Command, State};
+use state::{Deploy, State};
 use transfer::TransferBody;
 use views::documents::warnings::{WARNINGS_MAX, warning_text};
 use views::json::change_plan::TriedChange;
@@ -35,12 +35,11 @@ pub(crate) struct RemovedByChange {
 }
 
 impl RemovedByChange {
-    /// Counts what a command removes from a state.
-    pub fn of(state: &State, command: &Command) -> Self {
-        let (removed, surplus_tasks) = state.removed_by(command);
-        let removed_tasks = removed.iter().filter_map(|app| state.app(app));
-        let removed_tasks: u64 = removed_tasks.map(|entry| u64::from(entry.task_summary.total)).sum();
-        Self { apps: removed.len(), tasks: removed_tasks + surplus_tasks }
+    /// Counts what a change removes from a state.
+    pub fn of(state: &State, change: &Deploy) -> Self {
+        let removed = change.remove.iter().filter_map(|app| state.app(app));
+        let removed_tasks: u64 = removed.map(|entry| u64::from(entry.task_summary.total)).sum();
+        Self { apps: change.remove.len(), tasks: removed_tasks + state.surplus_tasks(change) }
     }
 }
 

@@ -60,7 +60,7 @@ const TOPICS: &[(Topic, &str)] = &[
     (Topic::Uploads, "Directories, files and images in the cluster's store."),
     (Topic::Volumes, "Data that outlives tasks: backups, restores and moves."),
     (Topic::Routes, "The load balancer: where it serves apps, and with which certificates."),
-    (Topic::Network, "The private network between containers, and service addresses."),
+    (Topic::Network, "The private network between containers, service addresses, and the firewall."),
     (Topic::Status, "How the cluster is doing, and why."),
     (Topic::Agents, "The machines that run tasks."),
     (Topic::Masters, "The machines that decide."),

@@ -172,7 +172,7 @@ impl RouteMatch {
     }
 
     /// Returns the methods that the resource has, for the header `Allow`.
-    pub fn allowed_methods(&self) -> String {
+    pub(crate) fn allowed_methods(&self) -> String {
         let has = |method: &&str| {
             self.route
                 .operations

@@ -34,7 +34,7 @@ const CANARY: &str = "canary-5e1f";
 const ADDRESS: &str = "http://ann:canary-5e1f@files.example/a?sig=canary-5e1f";
 
 /// Returns a request over a connection that proves nothing. `authorization` is left out if it is empty.
-fn request(authorization: &str, (method, path): (&str, &str), body: &Value) -> Request<Body> {
+pub(super) fn request(authorization: &str, (method, path): (&str, &str), body: &Value) -> Request<Body> {
     let mut client = ClientConnection::local();
     client.proof = ClientProof::Plain;
     let request = Request::builder().method(method).uri(path).header("host", "127.0.0.1:8080");
@@ -209,7 +209,8 @@ async fn a_token_shows_only_its_group_and_for_the_role_view_no_values() {
     let artifacts = json!([{"uri": ADDRESS}]);
     let run = json!({"cpus": 1, "mem": 32, "disk": 0, "cmd": "date", "artifacts": artifacts});
     let roles = json!([{"name": "worker", "artifacts": artifacts}]);
-    master.post("/v1/jobs", json!({"id": "shop.report", "run": run, "roles": roles})).await.expect(201);
+    let job = json!({"id": "shop.report", "run": run, "roles": roles});
+    send(&master, &deploy, ("POST", "/v1/jobs"), &job).await.expect(201);
     let version = master.get("/v2/apps/shop/web").await.expect(200)["app"]["version"].clone();
     let version = format!("/v2/apps/shop/web/versions/{}", version.as_str().unwrap());
     for (path, has_values) in [
@@ -320,6 +321,7 @@ async fn reports_of_machines_are_only_for_clients_that_see_all_groups() {
         disk: report("disk"),
         memory: report("memory"),
         dns: report("dns"),
+        firewall: None,
         limits: report("limits"),
         is_disk_silent: false,
         is_disk_dead: false,

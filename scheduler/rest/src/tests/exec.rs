@@ -177,7 +177,6 @@ async fn a_command_that_cannot_run_is_refused_before_the_upgrade() {
     for (error, status) in [
         (StreamError::Unavailable("no session".to_owned()), 503),
         (StreamError::Unsupported("no times".to_owned()), 422),
-        (StreamError::Outdated("too old".to_owned()), 409),
     ] {
         let connecting = tokio::spawn(connect(&leader, &path, None));
         let request = soon(leader.streams.recv()).await.unwrap();

@@ -224,7 +224,7 @@ async fn a_deposed_leader_proxies_to_the_new_one_instead_of_responding_404() {
     let (old, next) = (served(0).await, served(0).await);
     // The old leader does not know the app yet, and would respond that it does not exist.
     next.app("/late", json!({})).await;
-    *next.fake.known.lock().unwrap() = vec![super::fake_membership::master(2, "m2")];
+    *next.fake.known.lock() = vec![super::fake_membership::master(2, "m2")];
     old.fake.fail(Some(CommandError::NotLeader));
     for (method, target, body, status) in [
         ("PATCH", "/v2/apps/late", r#"{"cpus": 2}"#, 200),

@@ -1,11 +1,12 @@
 //! A fake of the membership service that returns the masters and errors that a test sets.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::ids::MasterId;
 use diagnosis::measured::master_status::{LogStats, MasterRole, MasterStatus};
 use master::context::{CommandError, MasterContext, MembershipError, RaftRequest};
+use parking_lot::Mutex;
 use state::MasterInfo;
 use system::disk_space::DiskSpace;
 use tokio::sync::mpsc;
@@ -24,16 +25,16 @@ pub(crate) struct FakeMembership {
 
 impl FakeMembership {
     pub(crate) fn fails(&self) -> Option<CommandError> {
-        self.failure.lock().unwrap().clone()
+        self.failure.lock().clone()
     }
 
     pub(crate) fn fail(&self, with: Option<CommandError>) {
-        *self.failure.lock().unwrap() = with;
+        *self.failure.lock() = with;
     }
 
     fn changed(&self, asked: String) -> Result<(), MembershipError> {
-        self.asked.lock().unwrap().push(asked);
-        self.refusal.lock().unwrap().clone().map_or(Ok(()), Err)
+        self.asked.lock().push(asked);
+        self.refusal.lock().clone().map_or(Ok(()), Err)
     }
 
     pub(crate) async fn serve(
@@ -49,7 +50,7 @@ impl FakeMembership {
                     let _ = answer.send(failed.map_or(Ok(()), Err));
                 }
                 RaftRequest::List(answer) => {
-                    let _ = answer.send(Ok(self.known.lock().unwrap().clone()));
+                    let _ = answer.send(Ok(self.known.lock().clone()));
                 }
                 RaftRequest::Remove { id, answer } => {
                     let _ = answer.send(self.changed(format!("remove {id}")));

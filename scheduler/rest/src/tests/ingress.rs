@@ -271,3 +271,49 @@ async fn a_host_that_leads_to_no_ingress_is_reported_unless_a_proxy_is_trusted()
     master.propose(Command::Certificates(CertificateCommand::SetIngress(settings))).await;
     assert_eq!(with(&["192.0.2.3"]).await, "");
 }
+
+/// Returns an app with a route that has these further fields.
+fn wiki(host: &str, mut route: Value) -> Value {
+    route["host"] = host.into();
+    json!({"id": "/wiki", "cmd": "serve", "routes": [route]})
+}
+
+fn password() -> Value {
+    json!({"basicAuth": {"users": "ann:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g="}})
+}
+
+#[tokio::test]
+async fn a_route_loses_its_password_or_its_allow_list_only_if_that_is_meant() {
+    for protection in [password(), json!({"allow": ["10.0.0.0/8"]})] {
+        let master = TestMaster::new(0).await;
+        master.app("/wiki", wiki("wiki.internal", protection)).await;
+        for host in ["wiki.internal", "docs.internal"] {
+            let refused = master.put("/v2/apps/wiki", wiki(host, json!({}))).await;
+            assert_has(&refused.expect(409).to_string(), &["wiki.internal", "--override-protection"]);
+        }
+        let meant = axum::http::Request::put("/v2/apps/wiki").header("host", "127.0.0.1:8080");
+        let open = wiki("wiki.internal", json!({})).to_string();
+        master
+            .send(meant.header(api::OVERRIDE_PROTECTION, "true").body(open.into()).unwrap())
+            .await
+            .expect(200);
+    }
+}
+
+#[tokio::test]
+async fn a_route_with_a_password_redirects_to_https_before_it_has_a_trusted_certificate() {
+    for (host, is_http_only, redirects) in [
+        ("wiki.internal", false, true),
+        (HOST, false, true),
+        (HOST, true, false),
+        ("wiki.localhost", false, false),
+    ] {
+        let master = TestMaster::new(1).await;
+        add_ingress(&master, Vec::new());
+        let mut route = password();
+        route["httpOnly"] = is_http_only.into();
+        master.app("/wiki", wiki(host, route)).await;
+        let url = master.get("/v1/routes").await.expect(200)["routes"][0]["url"].to_string();
+        assert_eq!(url.contains("https://"), redirects, "{url}");
+    }
+}

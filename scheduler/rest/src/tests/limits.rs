@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
+use axum::http::Request;
 use base::ids::{AppId, DeploymentId};
 use planner::control::{ControlLoop, ControlSettings, NextAction};
 use serde_json::{Value, json};
@@ -12,7 +14,7 @@ use state::{Command, Deploy, Expect, Outcome, PutApp, State};
 use uuid::Uuid;
 
 use super::TestMaster;
-use crate::limits::{DEPLOYMENT_STEPS_MAX, HTTP_PARAMETERS_MAX, REPEATED_APPS_MAX};
+use crate::limits::{DEPLOYMENT_STEPS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_PARAMETERS_MAX, REPEATED_APPS_MAX};
 
 /// Stores apps with one change and without validation. Their deployment never completes, because there is no
 /// agent.
@@ -79,6 +81,29 @@ async fn a_query_of_very_many_parameters_is_refused() {
     let path = |count: usize| format!("/v2/apps?{}", vec!["a"; count].join("&"));
     master.get(&path(HTTP_PARAMETERS_MAX)).await.expect(200);
     master.get(&path(HTTP_PARAMETERS_MAX + 1)).await.expect(400);
+}
+
+#[tokio::test]
+async fn headers_are_refused_at_their_stated_limit() {
+    let master = TestMaster::new(0).await;
+    for (bytes, status) in [(HTTP_HEAD_BYTES_MAX - 100, 200), (HTTP_HEAD_BYTES_MAX, 431)] {
+        let request =
+            Request::get("/v2/apps").header("host", "127.0.0.1:8080").header("x-long", "x".repeat(bytes));
+        master.send(request.body(Body::empty()).unwrap()).await.expect(status);
+    }
+}
+
+#[tokio::test]
+async fn a_name_that_a_path_cannot_hold_is_refused() {
+    let master = TestMaster::new(0).await;
+    master.post("/v1/ca", Value::Null).await.expect(200);
+    for name in [".", ".."] {
+        master.post(&format!("/v1/tokens?role=view&name={name}"), Value::Null).await.expect(422);
+    }
+    for name in ["shop/", "shop%2F"] {
+        master.call("PUT", &format!("/v1/secrets/{name}"), "value").await.expect(422);
+    }
+    assert!(master.cluster.state().access.secrets.is_empty());
 }
 
 #[tokio::test]

@@ -97,19 +97,6 @@ async fn an_output_continues_within_a_part_for_its_client_and_for_its_agent() {
 }
 
 #[tokio::test]
-async fn logs_of_older_agents_are_read_without_positions() {
-    let text = read(&mut with_task().await.0, "app=/web&file=stdout", |request| {
-        vec![if request.has_positions {
-            Err(StreamError::Outdated(String::new()))
-        } else {
-            Ok(b"line".into())
-        }]
-    })
-    .await;
-    assert_eq!(text, "Untimedline<0>");
-}
-
-#[tokio::test]
 async fn an_app_without_a_log_says_why() {
     let (mut master, task) = with_task().await;
     master.report(&task, TaskState::Failed).await;

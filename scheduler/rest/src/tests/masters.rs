@@ -19,14 +19,14 @@ const NEARLY_FULL: DiskSpace =
 
 async fn three() -> TestMaster {
     let leader = TestMaster::new(0).await;
-    *leader.fake.known.lock().unwrap() = vec![master(1, "m1"), master(2, "m2"), master(3, "m3")];
+    *leader.fake.known.lock() = vec![master(1, "m1"), master(2, "m2"), master(3, "m3")];
     leader
 }
 
 #[tokio::test]
 async fn the_page_of_the_masters_has_them_in_the_order_of_their_names() {
     let leader = TestMaster::new(0).await;
-    *leader.fake.known.lock().unwrap() = vec![master(1, "m2"), master(2, "m1")];
+    *leader.fake.known.lock() = vec![master(1, "m2"), master(2, "m1")];
     let page = leader.get("/ui/masters").await.text;
     let found = ["m1", "m2"].map(|name| page.find(&format!("<th scope=\"row\">{name}</th>")).unwrap());
     assert!(found.is_sorted(), "{page}");
@@ -43,7 +43,7 @@ async fn masters_are_listed_with_their_status() {
         disk: None,
         ..master(4, "")
     };
-    leader.fake.known.lock().unwrap().push(joining);
+    leader.fake.known.lock().push(joining);
     leader.cluster.set_leadership(super::leads((3 << 32) + 5, "127.0.0.1:8080"));
     let list = leader.get("/v2/masters").await.expect(200);
     assert_eq!(keys(&list), ["clusterId", "epoch", "masters", "term"]);
@@ -69,7 +69,7 @@ async fn a_master_that_is_being_removed_does_not_count_as_unreachable() {
     let leader = three().await;
     let lost = MasterStatus { reachable: Some(false), ..master(4, "m4") };
     let removed = MasterStatus { role: MasterRole::Outside, reachable: Some(false), ..master(5, "m5") };
-    leader.fake.known.lock().unwrap().extend([lost, removed]);
+    leader.fake.known.lock().extend([lost, removed]);
     let metrics = leader.get("/metrics").await.text;
     assert!(metrics.contains("gantry_master_reachable{master=\"4\",name=\"m4\"} 0"), "{metrics}");
     assert!(!metrics.contains("gantry_master_reachable{master=\"5\""), "{metrics}");
@@ -79,7 +79,7 @@ async fn a_master_that_is_being_removed_does_not_count_as_unreachable() {
 async fn a_master_whose_disk_is_nearly_full_is_a_problem() {
     let leader = three().await;
     assert_eq!(leader.get("/v1/status").await.expect(200)["problems"], json!([]));
-    leader.fake.known.lock().unwrap()[1].disk = Some(NEARLY_FULL);
+    leader.fake.known.lock()[1].disk = Some(NEARLY_FULL);
     let text = "its disk is nearly full: 99 of 1000 MiB available";
     assert_eq!(leader.get("/v2/masters").await.expect(200)["masters"][1]["diskProblem"], text);
     let problems = &leader.get("/v1/status").await.expect(200)["problems"];
@@ -92,10 +92,10 @@ async fn a_master_whose_disk_is_nearly_full_is_a_problem() {
 #[tokio::test]
 async fn a_master_whose_disk_is_slow_is_a_problem_with_its_commit_time() {
     let leader = three().await;
-    for master in &mut leader.fake.known.lock().unwrap()[..2] {
+    for master in &mut leader.fake.known.lock()[..2] {
         master.commit_time = Some(Duration::from_millis(836));
     }
-    leader.fake.known.lock().unwrap()[1].disk = Some(NEARLY_FULL);
+    leader.fake.known.lock()[1].disk = Some(NEARLY_FULL);
     let text = "its disk is slow: 836 ms for a commit";
     let masters = &leader.get("/v2/masters").await.expect(200)["masters"];
     let both = format!("its disk is nearly full: 99 of 1000 MiB available; {text}");
@@ -122,7 +122,7 @@ async fn a_master_whose_disk_is_slow_is_a_problem_with_its_commit_time() {
 async fn a_master_that_is_unreachable_because_its_disk_hangs_is_one_problem_that_names_the_disk() {
     let leader = three().await;
     {
-        let mut known = leader.fake.known.lock().unwrap();
+        let mut known = leader.fake.known.lock();
         (known[1].reachable, known[1].commit_time) = (Some(false), Some(Duration::from_secs(30)));
     }
     let text = "its disk hangs: 30 s or more for a commit";
@@ -136,7 +136,7 @@ async fn a_master_that_is_unreachable_because_its_disk_hangs_is_one_problem_that
 async fn a_master_that_has_begun_another_cluster_is_a_problem_that_says_so() {
     let leader = three().await;
     {
-        let mut known = leader.fake.known.lock().unwrap();
+        let mut known = leader.fake.known.lock();
         (known[1].reachable, known[1].is_of_other_cluster) = (Some(false), true);
     }
     let reason = leader.get("/v1/status").await.expect(200)["problems"][0]["reason"].clone();
@@ -149,16 +149,16 @@ async fn a_master_is_removed_by_id_or_name() {
     let leader = three().await;
     assert_eq!(leader.delete("/v2/masters/m2").await.expect(200), json!({"message": "Master m2 is removed"}));
     leader.delete("/v2/masters/3").await.expect(200);
-    assert_eq!(*leader.fake.asked.lock().unwrap(), ["remove 2", "remove 3"]);
+    assert_eq!(*leader.fake.asked.lock(), ["remove 2", "remove 3"]);
     let none = leader.delete("/v2/masters/m9").await.expect(404);
     assert_eq!(none["message"], "Master 'm9' does not exist");
     // A replacement exists beside the master that it replaces.
-    leader.fake.known.lock().unwrap().push(master(4, "m2"));
+    leader.fake.known.lock().push(master(4, "m2"));
     let both = leader.delete("/v2/masters/m2").await.expect(409);
     assert_eq!(both["message"], "Masters 2 and 4 are both called m2: say which by its id");
-    *leader.fake.refusal.lock().unwrap() = Some(MembershipError::Refused("it is the last voter".to_owned()));
+    *leader.fake.refusal.lock() = Some(MembershipError::Refused("it is the last voter".to_owned()));
     assert_eq!(leader.delete("/v2/masters/4").await.expect(409)["message"], "it is the last voter");
-    *leader.fake.refusal.lock().unwrap() = Some(MembershipError::Command(CommandError::OutcomeUnknown));
+    *leader.fake.refusal.lock() = Some(MembershipError::Command(CommandError::OutcomeUnknown));
     let unknown = leader.delete("/v2/masters/4").await;
     unknown.expect(503);
     assert_eq!(unknown.header("retry-after"), "");
@@ -173,24 +173,24 @@ async fn the_leader_abdicates() {
     for to in ["m3", "2"] {
         leader.delete(&format!("/v2/leader?to={to}")).await.expect(200);
     }
-    assert_eq!(*leader.fake.asked.lock().unwrap(), ["transfer to anyone", "transfer to 3", "transfer to 2"]);
-    leader.fake.asked.lock().unwrap().clear();
+    assert_eq!(*leader.fake.asked.lock(), ["transfer to anyone", "transfer to 3", "transfer to 2"]);
+    leader.fake.asked.lock().clear();
     // This master leads already.
     leader.delete("/v2/leader?to=m1").await.expect(200);
     leader.delete("/v2/leader?to=m9").await.expect(404);
     leader.delete("/v2/leader?backup=file:///x").await.expect(422);
-    assert!(leader.fake.asked.lock().unwrap().is_empty());
-    *leader.fake.refusal.lock().unwrap() = Some(MembershipError::Refused("there is no other".to_owned()));
+    assert!(leader.fake.asked.lock().is_empty());
+    *leader.fake.refusal.lock() = Some(MembershipError::Refused("there is no other".to_owned()));
     assert_eq!(leader.delete("/v2/leader").await.expect(409)["message"], "there is no other");
     // Another master leads already, so the request is complete and must not reach that master.
-    *leader.fake.refusal.lock().unwrap() = Some(MembershipError::Command(CommandError::NotLeader));
+    *leader.fake.refusal.lock() = Some(MembershipError::Command(CommandError::NotLeader));
     assert_eq!(leader.delete("/v2/leader").await.expect(200), abdicated);
 }
 
 #[tokio::test]
 async fn metrics_tell_of_the_masters() {
     let leader = three().await;
-    leader.fake.known.lock().unwrap()[2].disk = Some(NEARLY_FULL);
+    leader.fake.known.lock()[2].disk = Some(NEARLY_FULL);
     let text = leader.get("/metrics").await.text;
     for line in [
         "gantry_raft_term 1",
@@ -240,7 +240,7 @@ async fn problems_with_clocks(leader: &TestMaster, days: &[i64]) -> Vec<String> 
         clock_offset_millis: Some(days * 86_400_000),
         ..master(id, &format!("m{id}"))
     };
-    *leader.fake.known.lock().unwrap() = (1..).zip(days).map(status).collect();
+    *leader.fake.known.lock() = (1..).zip(days).map(status).collect();
     let status = leader.get("/v1/status").await.expect(200);
     let problems =
         status["problems"].as_array().unwrap().iter().filter(|problem| problem["kind"] == "master");

@@ -25,7 +25,7 @@ async fn metrics() -> String {
     certify(&master, CertificateSource::Local, now()).await;
     master.task("/shop/web", 1, TaskState::Running).await;
     master.cluster.dns_metrics.set(std::sync::Arc::default()).unwrap();
-    *master.fake.known.lock().unwrap() = vec![super::fake_membership::master(1, "m1")];
+    *master.fake.known.lock() = vec![super::fake_membership::master(1, "m1")];
     master.post("/v1/ca", json!(null)).await.expect(200);
     skip_a_start(&master).await;
     mirror_a_volume(&mut master).await;

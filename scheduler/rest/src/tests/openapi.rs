@@ -98,7 +98,7 @@ fn compare(document: &Value, schema: &Value, value: &Value, path: &str, found: &
 /// Starts a master with an app in each state, a job, and an active run.
 async fn busy_master() -> TestMaster {
     let mut leader = TestMaster::new(2).await;
-    *leader.fake.known.lock().unwrap() = vec![master(1, "m1"), master(2, "m2")];
+    *leader.fake.known.lock() = vec![master(1, "m1"), master(2, "m2")];
     let check = json!([{"protocol": "COMMAND", "command": {"value": "true"}}]);
     leader.app("/shop/web", json!({"instances": 3, "healthChecks": check, "env": {"A": "1"}})).await;
     let failed = leader.task("/shop/web", 2, TaskState::Running).await;

@@ -4,8 +4,7 @@ use base::ids::TaskId;
 use base::time::Timestamp;
 use serde_json::{Value, json};
 use spec::wire::{AgentInfo, ContainerReport, TaskReport, TaskState};
-use state::testing::master_fixture;
-use state::{Command, Goal, MasterInfo};
+use state::{Command, Goal};
 
 use super::access::{send, token};
 use super::events::stream;
@@ -302,39 +301,4 @@ async fn a_viewer_sees_neither_the_values_of_containers_nor_other_groups() {
     }
     let deployer = token(&master, "role=deploy&group=/shop").await;
     send(&master, &deployer, ("POST", "/v2/pods"), &pod("/other")).await.expect(403);
-}
-
-#[tokio::test]
-async fn new_kinds_of_definitions_are_refused_while_a_master_is_of_0_3() {
-    let master = TestMaster::new(0).await;
-    let info = MasterInfo { version: "0.3.0+level.15".to_owned(), ..master_fixture::info("m2") };
-    master.propose(Command::AddMaster { info, ticket: uuid::Uuid::from_u128(1) }).await;
-    let run = json!({"cpus": 1, "mem": 32, "cmd": "true", "sidecars": [pod("/p")["containers"][1]]});
-    for (path, document, feature) in [
-        ("/v2/pods", pod("/p"), "pods"),
-        (
-            "/v2/groups",
-            json!({"id": "/g", "apps": [{"id": "a", "cmd": "true", "perAgent": true}]}),
-            "perAgent",
-        ),
-        ("/v1/jobs", json!({"id": "j", "run": run}), "sidecars"),
-    ] {
-        let refused = master.post(path, document).await.expect(409);
-        assert!(refused["message"].as_str().unwrap().contains(&format!("use {feature}.")), "{refused}");
-    }
-}
-
-#[tokio::test]
-async fn a_pod_with_sidecars_is_refused_while_a_master_is_of_0_4() {
-    let master = TestMaster::new(0).await;
-    let info = MasterInfo { version: "0.4.0+level.16".to_owned(), ..master_fixture::info("m2") };
-    master.propose(Command::AddMaster { info, ticket: uuid::Uuid::from_u128(1) }).await;
-    let mut with_sidecar = pod("/p");
-    with_sidecar["sidecars"] = json!([{"name": "upload", "image": {"id": "up"}}]);
-    let group = json!({"id": "/", "apps": [with_sidecar]});
-    for (path, document) in [("/v2/pods", with_sidecar), ("/v2/groups?extensions=true", group)] {
-        let refused = master.post(path, document).await.expect(409);
-        assert!(refused["message"].as_str().unwrap().contains("0.5 or later"), "{refused}");
-    }
-    master.post("/v2/pods", pod("/p")).await.expect(201);
 }

@@ -4,8 +4,7 @@ use base::ids::{Owner, RunId, TaskId};
 use planner::control::{ControlLoop, ControlSettings, NextAction};
 use serde_json::{Value, json};
 use spec::wire::TaskState;
-use state::testing::master_fixture;
-use state::{Command, EvictionCause, GangPlacement, InstancePlace, JobCommand, MasterInfo, RunPlacement};
+use state::{Command, EvictionCause, GangPlacement, InstancePlace, JobCommand, RunPlacement};
 
 use super::access::{send, token};
 use super::events::stream;
@@ -220,25 +219,6 @@ async fn a_quota_that_is_not_valid_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn quotas_and_priorities_are_refused_while_a_master_is_of_0_3() {
-    let master = TestMaster::new(0).await;
-    let info = MasterInfo { version: "0.3.0+level.15".to_owned(), ..master_fixture::info("m2") };
-    master.propose(Command::AddMaster { info, ticket: uuid::Uuid::from_u128(1) }).await;
-    let mut spare = job("spare");
-    spare["run"]["bestEffort"] = true.into();
-    for (method, path, body, feature) in [
-        ("PATCH", "/v1/quotas/shop", json!({"maximum": {"cpus": 1}}), "quotas"),
-        ("PATCH", "/v1/policies/shop", json!({"maxPriority": 0}), "maxPriority"),
-        ("POST", "/v2/apps", json!({"id": "/a", "cmd": "true", "priority": -1}), "priorities"),
-        ("POST", "/v1/jobs", spare, "bestEffort"),
-    ] {
-        let refused = master.call(method, path, body.to_string()).await.expect(409);
-        assert!(refused["message"].as_str().unwrap().contains(&format!("use {feature}.")), "{refused}");
-    }
-    master.post("/v2/apps", json!({"id": "/a", "cmd": "true", "priority": 0})).await.expect(201);
-}
-
-#[tokio::test]
 async fn a_policy_caps_priorities_which_are_shown_only_with_extensions() {
     let master = TestMaster::new(0).await;
     assert_eq!(patch(&master, "/v1/policies/shop", json!({"maxPriority": 3})).await.status, 204);
@@ -345,6 +325,15 @@ async fn a_plan_names_what_it_would_evict_as_far_as_the_client_may_see() {
 
     app["priority"] = 1.into();
     let deployer = token(&master, "role=deploy&group=/shop").await;
+    let confined = send(&master, &deployer, ("POST", "/v1/plan"), &app).await.expect(200);
+    assert_eq!(confined["apps"][0]["withoutRoom"], 1);
+    assert!(
+        master
+            .call("PATCH", "/v1/policies/shop", json!({"maxPriority": 1}).to_string())
+            .await
+            .status
+            .is_success()
+    );
     let plan = send(&master, &deployer, ("POST", "/v1/plan"), &app).await.expect(200)["apps"][0].clone();
     let evictions =
         json!([{"tasks": 1, "cause": "priority"}, {"name": "/shop/web", "tasks": 1, "cause": "priority"}]);

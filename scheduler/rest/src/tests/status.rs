@@ -208,7 +208,7 @@ async fn versions_name_what_has_changed_and_where_a_rollback_goes() {
 async fn the_status_of_the_cluster_names_the_worst_first() {
     let mut leader = TestMaster::new(2).await;
     let lost = MasterStatus { reachable: Some(false), ..master(3, "m3") };
-    *leader.fake.known.lock().unwrap() = vec![master(1, "m1"), master(2, "m2"), lost];
+    *leader.fake.known.lock() = vec![master(1, "m1"), master(2, "m2"), lost];
     leader.app("/well", json!({})).await;
     leader.task("/well", 1, TaskState::Running).await;
     leader.app("/ill", slow()).await;

@@ -26,7 +26,7 @@ async fn answer_next(leader: &mut TestMaster) {
     caller.send(NodeStream::plain(listener.accept().await.unwrap().0)).unwrap();
     tokio::spawn(async move {
         let _open = session;
-        let _closed = tunnel::serve(dialled, answer).await;
+        let _closed = tunnel::serve_each(dialled, |call, body| Some(answer(call, body))).await;
         // An end of the session could overtake the answer.
         std::future::pending::<()>().await;
     });
@@ -42,7 +42,15 @@ async fn a_follower_streams_both_bodies_whatever_their_size() {
     let (read, ()) = tokio::join!(follower.get(&path), answer_next(&mut leader));
     assert_eq!((read.text.as_str(), read.header("content-type")), ("out 1", "application/x-tar"));
     let large = vec![0_u8; 2 * BODY_BYTES_MAX];
-    let (written, ()) = tokio::join!(follower.call("PUT", &path, large), answer_next(&mut leader));
+    // The leader uses the first tunnel again, if that is ready by now.
+    let other_tunnel = async {
+        answer_next(&mut leader).await;
+        std::future::pending().await
+    };
+    let written = tokio::select! {
+        written = follower.call("PUT", &path, large) => written,
+        never = other_tunnel => never,
+    };
     assert_eq!(written.expect(507)["message"], format!("{} bytes", 2 * BODY_BYTES_MAX));
 }
 

@@ -9,11 +9,9 @@ use futures_util::poll;
 use identity::{JoinToken, NodeRole};
 use master::certificates;
 use serde_json::json;
-use state::testing::master_fixture;
-use state::{Command, MasterInfo, Outcome, TrustCommand};
+use state::{Command, Outcome, TrustCommand};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use uuid::Uuid;
 
 use super::{TestMaster, soon};
 use crate::routes::{HandlerCall, RouteMatch};
@@ -125,17 +123,6 @@ async fn both_cas_are_shown_until_the_masters_have_certificates_of_the_new_one()
     };
     soon(updated).await;
     assert_eq!(master.get("/v1/ca").await.expect(200)["certificate"], next["certificate"]);
-}
-
-/// Another master would create a second CA.
-#[tokio::test]
-async fn no_keys_are_created_while_a_master_is_older() {
-    let master = TestMaster::new(0).await;
-    let info = MasterInfo { version: "0.2.0".to_owned(), ..master_fixture::info("m2") };
-    master.propose(Command::AddMaster { info, ticket: Uuid::from_u128(1) }).await;
-    let refused = master.post("/v1/ca", json!(null)).await.expect(409);
-    assert!(refused["message"].as_str().unwrap().contains("feature level 15"), "{refused}");
-    assert!(master.cluster.tls.identity().is_none());
 }
 
 #[tokio::test]

@@ -108,7 +108,7 @@ async fn files_are_kept_by_browsers_under_the_address_of_their_content() {
 #[tokio::test]
 async fn each_link_and_each_action_of_a_page_has_a_route() {
     let mut leader = TestMaster::new(2).await;
-    *leader.fake.known.lock().unwrap() = vec![master(1, "m1"), master(2, "m2")];
+    *leader.fake.known.lock() = vec![master(1, "m1"), master(2, "m2")];
     leader.app("/shop/web", json!({"instances": 2})).await;
     let task = leader.task("/shop/web", 1, TaskState::Running).await;
     leader
@@ -519,36 +519,25 @@ async fn a_follower_makes_pages_from_its_own_copy_and_asks_the_leader_for_the_re
     assert!(page.contains("did not respond") && page.contains("/ui/app/own"), "{page}");
 }
 
-/// Starts a leader of an older version, which sends no data for pages, and returns its address. It makes pages for other
-/// masters if it has a web UI.
-async fn older_leader(has_ui: bool) -> String {
-    let answer = move |request: Request<Body>| async move {
-        let path = request.uri().path();
-        match has_ui && !path.starts_with("/ui/measured") {
-            true => (StatusCode::OK, format!("{path} of an older release")),
-            false => (StatusCode::NOT_FOUND, String::new()),
-        }
-    };
+/// Starts a leader that sends no data for pages, and returns its address.
+async fn leader_without_data() -> String {
+    let answer = async || StatusCode::SERVICE_UNAVAILABLE;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move { axum::serve(listener, Router::new().fallback(answer)).await });
     address
 }
 
-/// In a rolling upgrade the leader comes last.
 #[tokio::test]
-async fn pages_have_what_a_leader_of_an_older_release_tells_and_do_not_guess_the_rest() {
+async fn pages_do_not_guess_what_the_leader_does_not_tell() {
     // A page does not wait for long, and the leader may be slow on a busy machine.
     let _clock = stopped_clock();
     let follower = TestMaster::at("m2:80", 1).await;
-    *follower.fake.known.lock().unwrap() = vec![MasterStatus { reachable: None, ..master(1, "m1") }];
-    follower.cluster.set_leadership(follows(1, Some(&older_leader(true).await)));
-    let page = follower.get("/ui/agents?sort=host").await;
-    assert_eq!((page.status.as_u16(), page.text.as_str()), (200, "/ui/agents of an older release"));
+    *follower.fake.known.lock() = vec![MasterStatus { reachable: None, ..master(1, "m1") }];
 
-    follower.cluster.set_leadership(follows(2, Some(&older_leader(false).await)));
+    follower.cluster.set_leadership(follows(2, Some(&leader_without_data().await)));
     let page = follower.get("/ui").await.text;
-    assert!(page.contains("The leader runs an older release") && page.contains("usage unknown"), "{page}");
+    assert!(page.contains("did not respond") && page.contains("usage unknown"), "{page}");
     assert!(page.contains("1 member") && !page.contains("reachable") && !page.contains(" used<"), "{page}");
     let page = follower.get("/ui/agents").await.text;
     assert!(page.contains("badge grey\">connected") && !page.contains(" used<"), "{page}");

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use identity::NodeStream;
 use master::context::MasterContext;
+use parking_lot::Mutex;
 use rustix::net::sockopt;
 use socket2::SockRef;
 use system::connection_limits::{Activity, ConnectionLimits, ConnectionSlot, Limiter, TrackedStream};
@@ -76,6 +77,8 @@ pub(crate) struct ClientConnection {
     slot: Weak<ConnectionSlot>,
     /// What the connection proves.
     pub proof: ClientProof,
+    /// Whether the cluster is one person's, and another user of this machine has connected.
+    pub is_other_user: bool,
 }
 
 impl ClientConnection {
@@ -83,7 +86,13 @@ impl ClientConnection {
     /// embedding).
     pub fn local() -> Self {
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
-        Self { address, activity: Arc::default(), slot: Weak::new(), proof: ClientProof::Trusted }
+        Self {
+            address,
+            activity: Arc::default(),
+            slot: Weak::new(),
+            proof: ClientProof::Trusted,
+            is_other_user: false,
+        }
     }
 
     /// Exempts the connection from the limit for each address from now on.
@@ -122,7 +131,9 @@ pub(crate) async fn serve(
             continue;
         };
         let proof = ClientProof::Plain;
-        let client = ClientConnection { address, activity, slot: Arc::downgrade(&slot), proof };
+        let is_other_user = cluster.options.is_personal && system::local_peer::is_of_other_user(&stream);
+        let client =
+            ClientConnection { address, activity, slot: Arc::downgrade(&slot), proof, is_other_user };
         if let Err(error) = set_options(&stream) {
             tracing::debug!(%error, "http connection without its options");
         }
@@ -257,7 +268,7 @@ impl Future for HeaderDeadline {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let mut timer = self.timer.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut timer = self.timer.0.lock();
         loop {
             ready!(timer.as_mut().poll(context));
             if timer.deadline() >= self.deadline {

@@ -100,9 +100,6 @@ fn refuse_members(state: &State, name: &str) -> ApiResult<()> {
 
 /// Records the backups from which new volumes were filled as theirs. They were made of earlier volumes with the same names.
 async fn note_inherited(api: &ApiContext, parts: &Parts) {
-    if !api.cluster.state().feature_level().since_0_7() {
-        return;
-    }
     for (claim, snapshot) in parts {
         let is_of_predecessor = claim.shared_id() == Some(snapshot.subject.name())
             && snapshot.subject != BackupSubject::Volume(claim.key());
@@ -152,7 +149,7 @@ async fn create_missing(
 
     if is_gone {
         let beside = state.shared_claims_in(&path).next().map(|claim| claim.agent.clone());
-        let roomiest = state.agents.values().filter(|agent| agent.can_back_up() && !agent.is_cordoned());
+        let roomiest = state.agents.values().filter(|agent| agent.can_hold_trees() && !agent.is_cordoned());
         let roomiest = roomiest.max_by_key(|agent| agent.spare_mib()).map(|agent| agent.id.clone());
         let on = to.or(beside).or(roomiest).map_or_else(|| repository.worker(), Ok)?;
         for id in saved.keys() {
@@ -219,7 +216,10 @@ async fn choose_together(
             "None of these volumes has a backup{when}; `clusterctl backups list` shows all"
         )));
     }
-    if let Some(claim) = unsaved.iter().find(|claim| claim.has_data) {
+    // A volume that the apps have left behind is not needed for them to be whole.
+    let is_mounted = |claim: &VolumeClaim| !state.apps_sharing(claim).is_empty();
+    let has_apps = claims.iter().any(|claim| is_mounted(claim));
+    if let Some(claim) = unsaved.iter().find(|claim| claim.has_data && (is_mounted(claim) || !has_apps)) {
         return Err(ApiError::conflict(format!(
             "{} has no backup{when}, so nothing was restored. To restore only the others, name them: {saved_ids}",
             claim.key().owner_id()

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::cold::ColdCollect;
 use base::ids::AgentId;
 use futures_util::future::{join_all, ready};
 use futures_util::{StreamExt, stream};
@@ -85,8 +84,7 @@ impl Search<'_> {
         let mut later =
             Vec::from_iter(found.sources.extract_if(.., |it| !it.has_ended || it.task.run().is_some()));
         later.sort_by_key(|source| source.task.incarnation);
-        let latest =
-            later.iter().map(|source| (&source.task.instance, source)).cold_collect::<BTreeMap<_, _>>();
+        let latest = later.iter().map(|source| (&source.task.instance, source)).collect::<BTreeMap<_, _>>();
         let mut restarted = Vec::from_iter(latest.into_values().filter(|source| source.task.incarnation > 1));
         let (count, most) = (restarted.len(), self.response.query.tasks_max);
         found.notes.extend((count > most).then(|| format!("these are the logs of {most} of {count} tasks")));

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use base::cold::ColdCollect;
 use futures_util::future::join_all;
 use spec::streams::log_frame::LogFrame;
 use spec::streams::log_stream::StreamFrame;
@@ -82,11 +81,8 @@ impl History {
 /// Lines of the same time keep the order of their outputs.
 pub(super) async fn run(mut all: Vec<History>, client: &mpsc::Sender<Vec<u8>>) {
     let times = join_all(all.iter_mut().map(|history| history.fill(client))).await;
-    let mut next = times
-        .into_iter()
-        .enumerate()
-        .filter_map(|(rank, time)| Some((time?, rank)))
-        .cold_collect::<BTreeSet<_>>();
+    let mut next =
+        times.into_iter().enumerate().filter_map(|(rank, time)| Some((time?, rank))).collect::<BTreeSet<_>>();
     while let Some((_, rank)) = next.pop_first() {
         let _ =
             client.send(all[rank].take(|time| next.first().is_none_or(|other| (time, rank) < *other))).await;

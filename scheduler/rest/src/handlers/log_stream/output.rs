@@ -115,12 +115,7 @@ impl Output {
                     self.send(StreamFrame::CaughtUp).await;
                     (self.history, self.request.follow) = (None, true);
                 }
-                // Agents of 0.2 know neither times nor positions.
-                Some(StreamError::Outdated(_)) if self.request.has_positions => {
-                    self.send(StreamFrame::Untimed).await;
-                    (self.request.has_times, self.request.has_positions) = (false, false);
-                    (self.history, self.request.follow) = (None, follows);
-                }
+
                 Some(error) => {
                     if let Some(saved) = results::read_log(&self.response.api, &self.request).await {
                         let parts = saved

@@ -95,7 +95,7 @@ impl LogQuery {
         })
     }
 
-    pub fn for_page(self) -> Self {
+    pub(crate) fn for_page(self) -> Self {
         let tail = (self.since.is_none() && self.find.is_none()).then_some(PAGE_TAIL_LINES);
         Self {
             tail,

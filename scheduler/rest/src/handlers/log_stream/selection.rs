@@ -15,7 +15,7 @@ use views::json::task::container_states;
 
 use super::query::{LogQuery, Subject};
 use crate::handlers::apps::app_or_404;
-use crate::handlers::jobs::run_details;
+use crate::handlers::job_runs::run_details;
 use crate::responses::error::{ApiError, ApiResult};
 use views::request::embed::FieldSet;
 

@@ -8,7 +8,6 @@ use base::ids::AgentId;
 use base::time::Timestamp;
 use routes::{AppTraffic, IngressReport, LATENCY_BOUNDS_MICROS};
 use state::{HostCertificateStatus, RoutingScope, State};
-use views::json::ingress::source_name;
 
 use super::Samples;
 use super::agents::agent_labels;
@@ -86,7 +85,7 @@ impl IngressMetrics {
     fn add_certificates(&self, samples: &mut Samples) {
         for (name, status) in &self.certificates {
             let (Some(source), Some(expires_at)) = (&status.source, status.expires_at) else { continue };
-            let labels = [("name", name.as_str()), ("source", source_name(source))];
+            let labels = [("name", name.as_str()), ("source", source.name())];
             let days = expires_at.millis_since(self.now) / DAY_MILLIS;
             samples.gauge_with("gantry_route_certificate_days_left", &labels, days as f64);
         }

@@ -21,7 +21,7 @@ use std::time::Instant;
 
 use axum::http::{StatusCode, header};
 use axum::response::Response;
-use diagnosis::measured::master_status::{self, MasterRole, MasterStatus, role_name};
+use diagnosis::measured::master_status::{self, MasterRole, MasterStatus};
 use diagnosis::problems::{job_failure, unresolved_skips};
 use master::context::keys::MasterTls;
 use spec::primitives::resources::Resources;
@@ -29,8 +29,6 @@ use spec::wire::ResourceUsage;
 use state::feasibility::Reason;
 use state::{Condition, ConditionCounts, Presence, State, TreeHealth};
 use system::clock::now;
-use views::json::queue::reason_name;
-use views::json::task::condition_name;
 use views::lookup;
 
 use self::agents::AgentMetrics;
@@ -159,7 +157,7 @@ fn collect(api: &ApiContext, state: &State, counts: &StateCounts, masters: &[Mas
 fn add_masters(samples: &mut Samples, masters: &[MasterStatus]) {
     for role in [MasterRole::Voter, MasterRole::Learner, MasterRole::Outside] {
         let count = masters.iter().filter(|master| master.role == role).count();
-        samples.gauge_with("gantry_masters", &[("role", role_name(role))], count as f64);
+        samples.gauge_with("gantry_masters", &[("role", role.name())], count as f64);
     }
     // One that is being removed, or has not joined yet, is no reason to call a person.
     for master in masters.iter().filter(|master| master.role != MasterRole::Outside) {
@@ -262,7 +260,7 @@ fn add_tasks(samples: &mut Samples, conditions: &ConditionCounts) {
     samples.gauge("marathon.instances.staged.gauge", staged);
     samples.gauge("marathon.instances.inflight-kills.gauge", tasks(Condition::Killing));
     for condition in Condition::ALL {
-        let label = ("condition", condition_name(condition));
+        let label = ("condition", condition.name());
         samples.gauge_with("gantry_tasks", &[label], tasks(condition));
     }
 }
@@ -309,7 +307,7 @@ fn add_log_counters(samples: &mut Samples, counters: &MetricCounters) {
     samples.counter("marathon.deployments.counter", read(&counters.deployments));
     samples.counter("marathon.deployments.dismissed.counter", read(&counters.deployments_dismissed));
     samples.counter("marathon.tasks.launched.counter", read(&counters.tasks_launched));
-    let reasons = Reason::ALL.into_iter().map(reason_name).chain(["Unwanted"]);
+    let reasons = Reason::ALL.into_iter().map(Reason::name).chain(["Unwanted"]);
     for (reason, counter) in reasons.zip(&counters.placements_dropped) {
         let name = "gantry_placements_dropped_total";
         samples.counter_with(name, &[("reason", reason)], read(counter) as f64);

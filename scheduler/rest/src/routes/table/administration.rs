@@ -136,12 +136,12 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     Route::new(Rights, "/v1/secrets/{secretName}", always(Deploy, Visible), &[
         change("PUT", Barrier, Measured, &[], "Saves a secret. The body is its value, as it is.",
-            |call| Box::pin(secret_values::put(call.api, call.id, call.body))).takes_bytes().with_status(204),
+            |call| Box::pin(secret_values::put(call.api, call.request, call.id, call.body))).takes_bytes().with_status(204),
         change("POST", Barrier, Measured, &[DryRun], "Saves a secret, unless it has had this value before or has a newer one.",
             |call| Box::pin(secret_values::offer(call.api, call.request, call.id, call.body)))
             .takes_bytes().returns::<api::SecretOutcome>().query(&[
                 Field("ageMillis", Integer, "The age of the value. One that was saved with `PUT` since then stays."),
-                Field("seen", Text, "A value that masters before 0.5 have saved stays if its `changedAt` is later."),
+                Field("seen", Text, "A value that was saved before 0.5 stays if its `changedAt` is later."),
                 DRY_RUN,
             ]),
         change("DELETE", Barrier, Measured, &[], "Removes a secret.",

@@ -6,7 +6,7 @@ use crate::handlers::{log_search, log_shipping, log_stream};
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
     Route::new(Tasks, "/v1/log-stream", VISIBLE, &[
-        read(LeaderBarrier, LogStream, "Sends the logs of several tasks in the order of their times, in the frames that the architecture describes.",
+        read(LeaderBarrier, LogStream, "Sends the logs of several tasks in the order of their times, in the frames that the page on logs describes.",
             |call| Box::pin(log_stream::stream(call.api, call.request)))
             .sends("application/octet-stream").query(&[
                 Field("app[]", Text, "An app. With `group`, only these of its apps."),

@@ -1,7 +1,7 @@
 //! The routes of the ingress, the network, the status and agents.
 
 use super::*;
-use crate::handlers::{ingress_settings, machines};
+use crate::handlers::{firewall, ingress_settings, machines};
 
 const START_EMPTY: Field = Field(
     "startEmpty",
@@ -37,6 +37,20 @@ pub(super) static ROUTES: &[Route] = &[
     Route::new(Network, "/v1/network/check", always(Operate, Cluster), &[
         change("POST", Barrier, Waiting, &[], "Tests the tunnel between every pair of machines.",
             |call| Box::pin(network::check(call.api))).returns::<api::NetworkCheck>(),
+    ]),
+    Route::new(Network, "/v1/firewall", OF_SETTINGS, &[
+        read(Barrier, Long, "Shows what clients with public addresses reach.",
+            |call| Box::pin(async move { Ok(firewall::show(call.api)) })).returns::<api::FirewallStatus>(),
+    ]),
+    Route::new(Network, "/v1/firewall/allow", ADMINISTRATORS, &[
+        change("POST", Barrier, Measured, &[], "Lets a network reach all ports, or everybody reach a port.",
+            |call| Box::pin(firewall::change(call.api, call.request, call.body, true)))
+            .takes::<api::FirewallChange>().returns::<api::FirewallStatus>(),
+    ]),
+    Route::new(Network, "/v1/firewall/remove", ADMINISTRATORS, &[
+        change("POST", Barrier, Measured, &[], "Takes back an entry of `allow`.",
+            |call| Box::pin(firewall::change(call.api, call.request, call.body, false)))
+            .takes::<api::FirewallChange>().returns::<api::FirewallStatus>(),
     ]),
     Route::new(Routes, "/v1/ingress", OF_SETTINGS, &[
         read(Barrier, Measured, "Shows the trusted proxies, the host of the API and the hook job.",
@@ -75,7 +89,7 @@ pub(super) static ROUTES: &[Route] = &[
             .sends("text/event-stream").query(&[
                 Field("event_type[]", Text, "Only events of these types."),
                 Field("plan-format", Choice(&["light"]), "Leaves the apps out of deployments."),
-                Field("ids", Flag, "Adds ids. A client that sends the last one as `Last-Event-ID` misses nothing."),
+                Field("ids", Flag, "Adds ids. A client that sends the last one as `Last-Event-ID` continues there, or gets `gantry_events_missed`."),
                 EXTENSIONS,
             ]),
     ]),

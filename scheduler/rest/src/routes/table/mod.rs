@@ -35,10 +35,10 @@ use crate::access::RoutePermission::{Anyone, Needs};
 use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
 use crate::access::{Right, RoutePermission, Subject};
 use crate::handlers::{
-    agents, apply_set, apps, deployments, docs, events, exec, groups, images, ingress, jobs, logs, masters,
-    metrics, network, outcomes, pods, projects, queue, quotas, registry_logins, rejections, release_change,
-    releases, rights, secret_values, shared_volumes, status, task_files, tasks, trees, trust, variables,
-    volume_copies, volumes,
+    agents, apply_set, apps, deployments, docs, events, exec, groups, images, ingress, job_runs,
+    job_schedules, jobs, logs, masters, metrics, network, outcomes, pods, projects, queue, quotas,
+    registry_logins, rejections, release_change, releases, rights, secret_values, shared_volumes, status,
+    task_files, tasks, trees, trust, variables, volume_copies, volumes,
 };
 use crate::requests::cost::Cost::{
     Constant, EventStream, LogStream, Long, Measured, Outcome, Plan, Search, Session, Transfer, Waiting,

@@ -406,27 +406,27 @@ pub(super) static ROUTES: &[Route] = &[
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/schedules", OF_JOB, &[
         read(Barrier, Measured, "Lists the schedules of a job.",
-            |call| Box::pin(async move { jobs::list_schedules(call.api, call.id) }))
+            |call| Box::pin(async move { job_schedules::list_schedules(call.api, call.id) }))
             .query(&[STALE]).returns::<[api::ScheduleInfo]>(),
         change("POST", Barrier, Measured, &[IfMatch], "Adds a schedule to a job.",
-            |call| Box::pin(jobs::add_schedule(call.api, call.request, call.body, call.id)))
+            |call| Box::pin(job_schedules::add_schedule(call.api, call.request, call.body, call.id)))
             .takes::<job::Schedule>().returns::<api::ScheduleInfo>().with_status(201),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/schedules"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/schedules/{scheduleId}", OF_JOB, &[
         read(Barrier, Measured, "Shows a schedule.",
-            |call| Box::pin(async move { jobs::get_schedule(call.api, call.id, call.item) }))
+            |call| Box::pin(async move { job_schedules::get_schedule(call.api, call.id, call.item) }))
             .query(&[STALE]).returns::<api::ScheduleInfo>(),
         change("PUT", Barrier, Measured, &[IfMatch], "Changes a schedule.",
-            |call| Box::pin(jobs::put_schedule(call.api, call.request, call.body, call.id, call.item)))
+            |call| Box::pin(job_schedules::put_schedule(call.api, call.request, call.body, call.id, call.item)))
             .takes::<job::Schedule>().returns::<api::ScheduleInfo>(),
         change("DELETE", Barrier, Measured, &[IfMatch], "Removes a schedule.",
-            |call| Box::pin(jobs::remove_schedule(call.api, call.request, call.id, call.item))),
+            |call| Box::pin(job_schedules::remove_schedule(call.api, call.request, call.id, call.item))),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/schedules/{scheduleId}"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/runs", OF_JOB, &[
         read(Barrier, Measured, "Lists the active runs of a job.",
-            |call| Box::pin(async move { jobs::list_runs(call.api, call.request, call.id) }))
+            |call| Box::pin(async move { job_runs::list_runs(call.api, call.request, call.id) }))
             .query(&[EXTENSIONS, STALE]).returns::<[api::RunDetails]>(),
-        change("POST", Barrier, Measured, &[], "Starts a run.", |call| Box::pin(jobs::start(call.api, call.request, call.body, call.id)))
+        change("POST", Barrier, Measured, &[], "Starts a run.", |call| Box::pin(job_runs::start(call.api, call.request, call.body, call.id)))
             .may_take::<api::RunParameters>().returns::<api::RunDetails>().with_status(201).query(&[
                 Field("attach", Flag, "Its tasks spool their output for the client, and wait while the spool is full."),
                 Field("failed", Flag, "An array runs only the indexes that have not succeeded in its last run."),
@@ -436,7 +436,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}", OF_JOB, &[
         read(Barrier, Measured, "Shows a run, also one that has ended.",
-            |call| Box::pin(async move { jobs::get_run(call.api, call.request, call.id, call.item) }))
+            |call| Box::pin(async move { job_runs::get_run(call.api, call.request, call.id, call.item) }))
             .returns::<api::RunDetails>().query(&[
                 Field("dependents", Flag, "Adds the runs of dependent jobs that it has triggered, and the jobs that have none."),
                 EXTENSIONS, STALE,
@@ -444,12 +444,12 @@ pub(super) static ROUTES: &[Route] = &[
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs/{runId}"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}/actions/stop", OF_JOB, &[
         change("POST", Barrier, Waiting, &[], "Stops a run.",
-            |call| Box::pin(jobs::stop(call.api, call.request, call.id, call.item)))
+            |call| Box::pin(job_runs::stop(call.api, call.request, call.id, call.item)))
             .query(&[EXTENSIONS]).returns::<api::RunDetails>(),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs/{runId}/actions/stop"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}/actions/interrupt", OF_JOB, &[
         change("POST", Barrier, Measured, &[], "Cancels a run without notice.",
-            |call| Box::pin(jobs::interrupt(call.api, call.request, call.id, call.item)))
+            |call| Box::pin(job_runs::interrupt(call.api, call.request, call.id, call.item)))
             .returns::<api::RunDetails>().query(&[
                 Field("indexes", Text, "Only these indexes of an array, such as `3,10-19`."),
                 Field("requeue", Flag, "Gives the tasks their notice, and returns them to the queue."),
@@ -484,7 +484,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]).of_metronome(),
     Route::new(Jobs, "/v1/queue", VISIBLE, &[
         read(Barrier, Measured, "Lists runs that wait for an agent.",
-            |call| Box::pin(async move { Ok(jobs::queue(call.api, call.request)) }))
+            |call| Box::pin(async move { Ok(job_runs::queue(call.api, call.request)) }))
             .query(&[EXTENSIONS, STALE]).returns::<[api::JobQueue]>(),
     ]).of_metronome().also_at(&["/service/metronome/v1/queue"]),
     Route::new(Jobs, "/v0/scheduled-jobs", VISIBLE, &[
