@@ -109,8 +109,7 @@ pub enum StateFreshness {
     Behind(u64),
     /// The leader was not asked, or did not answer.
     Unknown,
-    /// The leader runs an older version, which sends no data for pages.
-    OlderLeader,
+
     /// There is no leader.
     Leaderless,
 }

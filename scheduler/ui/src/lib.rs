@@ -10,6 +10,8 @@
 //!
 //! `pages` has the pages, `parts` their frame and what they share, and `route` their addresses. [`Viewer`] says
 //! what the client may see and do.
+//!
+//! Any master renders pages from its own state, and asks the leader only for usage, wait reasons and queue positions.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

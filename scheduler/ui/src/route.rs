@@ -95,7 +95,9 @@ impl PageRoute {
 
 /// Encodes an id as one segment of a path.
 pub(super) fn segment(id: &impl Display) -> String {
-    utf8_percent_encode(&id.to_string(), ENCODED).to_string()
+    let encoded = utf8_percent_encode(&id.to_string(), ENCODED).to_string();
+    // With an encoded slash, which masters ignore at the end, the browser doesn't resolve the dots.
+    if base::ids::is_only_dots(&encoded) { encoded + "%2F" } else { encoded }
 }
 
 /// Returns the page of an app.

@@ -410,7 +410,7 @@ fn removals_name_the_other_apps_that_depend_on_what_is_removed() {
     add_app(&mut state, app("/shop/db", json!({})));
     add_app(&mut state, app("/shop/web", json!({"dependencies": ["/shop/db"]})));
     add_app(&mut state, app("/report", json!({"dependencies": ["/shop/db"]})));
-    assert!(page(&state, "/ui/apps?group=/shop").contains("in it. These apps depend on it: /report."));
+    assert!(page(&state, "/ui/apps?group=/shop").contains("jobs stay. These apps depend on it: /report."));
     change_entry(&mut state, "/db", |entry| entry.is_removed = true);
     assert!(of_web(&state).contains("It depends on <code>/db</code>, which does not exist"));
 }
@@ -499,7 +499,7 @@ fn a_version_whose_release_has_failed_is_marked_after_the_app_has_gone_back() {
         .into();
     });
     let html = page(&state, "/ui/app/web?tab=versions");
-    assert!(html.contains("Its tasks have failed. Deploys the definition"), "{html}");
+    assert!(html.contains("It has failed. Deploys the definition"), "{html}");
 }
 
 #[test]

@@ -103,13 +103,23 @@ function errorText(written, error) {
   return [...hints, reason, ...lines].join('\n');
 }
 
-/** The labels of the short form, by the keys of the document that it writes. */
-const LABELS = { id: 'Name', routes: 'Domain', cpus: 'CPUs', mem: 'Memory', instances: 'Instances' };
-const LABELLED_PATH = new RegExp(`^\\S*/(${Object.keys(LABELS).join('|')})(\\(0\\)/host)?:`, 'gm');
+/** The labels of the short form, each after a pattern for the paths that it fills in the document. The first match counts. */
+const LABELS = [
+  [/\/(portMappings|portDefinitions|healthChecks)\b|\/routes\(0\)\/port/, 'Port'],
+  [/\/env\b/, 'Variables'],
+  [/\/container\b/, 'Image'],
+  [/\/(cmd|args)$/, 'Command'],
+  [/\/routes\b/, 'Domain'],
+  [/\/id$/, 'Name'],
+  [/\/cpus$/, 'CPUs'],
+  [/\/mem$/, 'Memory'],
+  [/\/instances$/, 'Instances'],
+];
 
 /** Says what is wrong with the fields of the short form, whose user has not seen the document. */
 function formErrorText(error) {
-  return explain(error).replace(LABELLED_PATH, (_, key) => `${LABELS[key]}:`);
+  const labelOf = (path) => LABELS.find(([pattern]) => pattern.test(path))?.[1] ?? path;
+  return explain(error).replace(/^\S*\/\S*(?=:)/gm, labelOf);
 }
 
 /** Returns a text as nodes in which pages of the documentation are links. */

@@ -70,7 +70,7 @@ function logCollector(find) {
   const add = (output, written) => {
     // Agents of earlier releases do not search.
     const wanted = written.filter((line) => `${output.name} ${line.replace(COLOUR, '')}`.toLowerCase().includes(find.toLowerCase()));
-    const named = (line) => (output.isUntimed ? `${output.name} ${line}\n` : `${line.replace(' ', () => ` ${output.name} `)}\n`);
+    const named = (line) => `${line.replace(' ', () => ` ${output.name} `)}\n`;
     parts.push(wanted.map(named).join(''));
     count += wanted.length;
   };
@@ -85,7 +85,6 @@ function logCollector(find) {
     if (kind === 's') outputs.set(number, { ...JSON.parse(text()), decoder: new TextDecoder(), rest: '' });
     else if (kind === 'x' || kind === 'n') missing.add(text());
     else if (!output) isWhole ||= kind === 'e';
-    else if (kind === 't') output.isUntimed = true;
     else if (kind === 'e') addRest(output);
     else if (kind === 'g') {
       addRest(output);
@@ -441,6 +440,7 @@ function offerSearch(section) {
     for (const key of ['since', 'until']) {
       const [, count, unit] = /^(\d+)([smhd])$/.exec(query.get(key)) ?? [];
       if (unit) query.set(key, count * UNIT_SECONDS[unit]);
+      else if (query.get(key)?.trim().toLowerCase() === 'now') query.set(key, 0);
     }
     lines.replaceChildren();
     state.textContent = 'Searching.';

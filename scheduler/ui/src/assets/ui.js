@@ -84,6 +84,10 @@ function listed(names) {
 /** Leads to the page that takes an access token, and from there back to this one. Editors keep what was typed. */
 const signInAgain = { label: 'Sign in again', run: () => location.reload() };
 
+const OVERRIDE = { 'x-gantry-override-protection': 'true' };
+/** The last sentence of a refusal that the header `OVERRIDE` would lift. It is written for the command line. */
+const OVERRIDE_ADVICE = /\. [^.]*add --override-protection.*$/;
+
 /** Sends a change. `done` gets the answer if it was accepted, and `refused` is called if it was not. Offers what to do if a
  *  deployment is in the way. `conflict` is called instead if a condition in `headers` has failed. */
 async function change(name, request) {
@@ -113,6 +117,9 @@ async function change(name, request) {
     offerToCancel(name, request, answer.json.deployments);
   } else if (answer.status === 412 && conflict) {
     return conflict();
+  } else if (OVERRIDE_ADVICE.test(answer.json.message)) {
+    const run = () => change(name, { ...request, headers: { ...headers, ...OVERRIDE } });
+    say(`${name}: ${answer.json.message.replace(OVERRIDE_ADVICE, '.')}`, 'error', { label: 'Override the protection', run });
   } else {
     // Without a leader, for example, nothing was changed.
     const way = (answer.status === 401 && signInAgain) || (answer.mayRepeat && again);
@@ -546,7 +553,7 @@ function requestOf(form) {
     if (place === 'query') url.searchParams.set(name, value);
     else if (place === 'path') url.pathname += value.replace(/^\/+/, '');
     else if (place === 'text') raw = value;
-    else if (field.type === 'text') body[key] = value;
+    else if (field.type === 'text' || field.type === 'password') body[key] = value;
     else body[key] = inner ? { ...body[key], [inner]: number } : number;
   }
   return { url, body, text: form.dataset.method === 'DELETE' ? undefined : raw ?? JSON.stringify(body) };
@@ -591,6 +598,7 @@ async function sendAction(form) {
     return;
   }
   const { url, body, text } = requestOf(form);
+  for (const field of form.querySelectorAll('[type=password]')) field.value = '';
   const details = form.closest('details');
   const outer = details.closest('.menu') ?? details;
   const { method } = form.dataset;
@@ -606,7 +614,7 @@ async function sendAction(form) {
     refresh();
   };
   const name = details.querySelector('summary').textContent;
-  const headers = 'override' in form.dataset ? { 'x-gantry-override-protection': 'true' } : {};
+  const headers = 'override' in form.dataset ? OVERRIDE : {};
   const before = JSON.parse(form.dataset.before ?? '[]');
   const send = () => changeInSteps(name, before, { method, url, body: text, headers, done });
   const ask = (question) => say(`${name}: ${question}`, 'warning', { label: 'Continue anyway', run: send });

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use api::UsageInfo;
-use base::cold::ColdSort;
 use base::ids::AgentId;
 use diagnosis::reasons::SuggestedCommand;
 use diagnosis::waits::{stays_because, stays_if_drained};
@@ -64,7 +63,8 @@ pub(super) fn conditions(
     let silent = context.measured.conditions.silent_seconds(&agent.id);
     let silent = silent.map(|seconds| ("red", "unresponsive", format!("for {seconds} s")));
     let machine = context.measured.conditions.machine(&agent.id).cloned().unwrap_or_default();
-    let MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, .. } = machine;
+    let MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, firewall, .. } =
+        machine;
     let machine = [
         ("docker", docker),
         ("disk", disk),
@@ -72,6 +72,7 @@ pub(super) fn conditions(
         ("processes", processes),
         ("DNS", dns),
         ("network", network),
+        ("firewall", firewall),
         ("logs", logs),
     ];
     let machine = machine.into_iter().filter_map(|(part, reason)| Some(("orange", part, reason?)));
@@ -127,12 +128,12 @@ pub(super) fn list_page_of_agents(context: &PageContext<'_>) -> Page {
     let agents = context.state.agents.values().filter(|agent| matches(agent, &text));
     let mut agents: Vec<&Arc<Agent>> = agents.collect();
     // Agents that the chosen order does not distinguish are found by their names.
-    agents.cold_sort_by(|one, other| one.info.hostname.cmp(&other.info.hostname));
+    agents.sort_by(|one, other| one.info.hostname.cmp(&other.info.hostname));
     match query.get("sort").unwrap_or_default() {
         "host" => {}
-        "tasks" => agents.cold_sort_by_key(|agent| Reverse(agent.tasks.len())),
-        "cpus" => agents.cold_sort_by_key(|agent| agent.free().cpus_milli),
-        "mem" => agents.cold_sort_by_key(|agent| agent.free().mem_mib),
+        "tasks" => agents.sort_by_key(|agent| Reverse(agent.tasks.len())),
+        "cpus" => agents.sort_by_key(|agent| agent.free().cpus_milli),
+        "mem" => agents.sort_by_key(|agent| agent.free().mem_mib),
         _ => agents.sort_by_cached_key(|agent| severity_rank(context, agent)),
     }
     let shown = list_page(&agents, "/ui/agents", query);
@@ -267,7 +268,7 @@ fn drain_check(context: &PageContext<'_>, agent: &Agent) -> Page {
     let mut reasons: Vec<String> =
         reasons.map(|(owner, reason)| format!("{owner}, because {reason}")).collect();
     let staying = reasons.len();
-    reasons.cold_sort();
+    reasons.sort();
     reasons.dedup();
     let others = reasons.len().saturating_sub(REASONS_NAMED_MAX);
     reasons.truncate(REASONS_NAMED_MAX);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::UsageInfo;
-use base::cold::{ColdCollect, ColdSort};
 use base::ids::{AgentId, AppId, TaskId};
 use diagnosis::app_address::{address_notes, address_of, assumed_port, network_notes, shared_names};
 use diagnosis::measured::load_series::ChartRange;
@@ -115,7 +114,7 @@ fn overview(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
         }
         (super::routes::of_app(context, id))
         @let in_dns = address_of(context.whole, &entry.app, context.options.zone).map(|(address, record)| {
-            address_notes(&address, record.as_deref(), assumed_port(context.state, &entry.app).as_deref())
+            address_notes(&entry.app, &address, record.as_deref(), assumed_port(context.state, &entry.app).as_deref())
         });
         @let notes = [network_notes(context.whole, &entry.app), in_dns.unwrap_or_default()].concat();
         @if !notes.is_empty() {
@@ -156,6 +155,7 @@ fn warnings(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
         div.notice.warning data-key="warnings" {
             @for warning in shared.iter().take(SHARED_NAMES_SHOWN) { p { (warning) "." } }
             @for warning in diagnosis::waits::input_warnings(context.state, entry) { p { (sentence(&warning)) } }
+            @if let Some(closed) = context.state.unopened_route(entry) { p { (sentence(&closed)) } }
             @for path in missing.take(DEPENDENCIES_SHOWN) {
                 p { "It depends on " code { (path) } ", which does not exist, and starts without it." }
             }
@@ -408,7 +408,7 @@ fn deployment(context: &PageContext<'_>, app: &AppId) -> Markup {
     let dependency = context.state.app(app).and_then(|entry| context.state.unmet_dependency(entry));
     waits.retain(|wait| wait.app != *app && dependency.is_none_or(|entry| entry.app.id != wait.app));
     // Apps that only wait for a dependency would repeat a cause that is named already.
-    let mut named: BTreeSet<AppId> = waits.iter().map(|wait| &wait.app).chain([app]).cloned().cold_collect();
+    let mut named: BTreeSet<AppId> = waits.iter().map(|wait| &wait.app).chain([app]).cloned().collect();
     named.extend(dependency.map(|entry| entry.app.id.clone()));
     waits.retain(|wait| match &wait.reason {
         WaitReason::Dependency { app, .. } => named.insert(app.clone()),
@@ -479,7 +479,7 @@ fn changes_back(context: &PageContext<'_>, deployment: &Deployment) -> String {
 /// Names a few apps, and says how many others there are.
 pub(super) fn listed<'a>(apps: impl Iterator<Item = &'a AppId>) -> String {
     let mut apps: Vec<&str> = apps.map(AppId::as_str).collect();
-    apps.cold_sort();
+    apps.sort();
     apps.dedup();
     match apps.len() {
         0..=5 => apps.join(", "),
@@ -560,7 +560,7 @@ pub(super) fn start_number(id: &TaskId) -> Markup {
 /// Returns the tasks of an app, those first that are not as they should be.
 fn ordered_tasks<'s>(state: &'s State, app: &App) -> Vec<&'s Arc<Task>> {
     let mut tasks: Vec<&Arc<Task>> = state.tasks_of(&app.id).collect();
-    tasks.cold_sort_by_key(|task| task.is_settled() && !task.is_outdated(app));
+    tasks.sort_by_key(|task| task.is_settled() && !task.is_outdated(app));
     tasks
 }
 
@@ -606,7 +606,7 @@ fn tasks(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
 fn volumes(state: &State, app: &App) -> Markup {
     let sizes = app.persistent_volumes().map(|(path, volume)| format!("{path} ({} MiB)", volume.size));
     let sizes: Vec<String> = sizes.collect();
-    let agents: BTreeSet<&AgentId> = state.volume_claims(&app.id).map(|claim| &claim.agent).cold_collect();
+    let agents: BTreeSet<&AgentId> = state.volume_claims(&app.id).map(|claim| &claim.agent).collect();
     html! {
         @if !sizes.is_empty() {
             p data-key="volumes" {
@@ -689,7 +689,12 @@ pub(super) fn silence(context: &PageContext<'_>, task: &Task) -> Markup {
 }
 
 fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
-    let newest: Vec<&Arc<App>> = entry.versions.iter().rev().take(VERSIONS_SHOWN + 1).collect();
+    // Of the scalings in a row only the last is shown, so that they don't displace the changes.
+    let mut all = Vec::from_iter(entry.versions.iter().rev());
+    all.dedup_by(|earlier, later| {
+        earlier.config_version() == later.config_version() && earlier.config_version() < earlier.version
+    });
+    let newest = &all[..all.len().min(VERSIONS_SHOWN + 1)];
     let documents: Vec<Value> = newest.iter().map(|app| context.principal.visible_fields(app)).collect();
     let changes =
         |number: usize| documents.get(number + 1).map(|before| document_changes(before, &documents[number]));
@@ -699,7 +704,7 @@ fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
         true => badge("green", "current"),
         false => badge("grey", "current, not ready"),
     };
-    let verdicts = context.state.version_verdicts(entry, context.now);
+    let verdicts = views::json::releases::version_states(context.state, entry, context.now);
     html! {
         section data-key="versions" aria-label="Versions" {
             ul.versions {
@@ -715,12 +720,13 @@ fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
                         @if app.version == entry.app.version { (current) " " }
                         @if has_failed { (badge("red", "failed")) " " }
                         @else if verdict == Some(&VersionVerdict::Working) { (badge("blue", "stable")) " " }
+                        @else if verdict == Some(&VersionVerdict::RolledBack) { (badge("grey", "rolled back")) " " }
                         @if let Some(release) = &views::json::releases::origin_of(context.state, app) {
                             (super::releases::origin(release))
                         }
                         @if let Some(changes) = changes(number) { (change_list(&changes)) }
                         @if app.version != entry.app.version {
-                            @let warning = if has_failed { "Its tasks have failed. " } else { "" };
+                            @let warning = if has_failed { "It has failed. " } else { "" };
                             @let changed = changes_by_rollback(context, entry, app);
                             @let effect = format!("{warning}Deploys the definition of {version} again, which changes \
                                 {changed}");
@@ -732,7 +738,7 @@ fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
                     }
                 }
             }
-            @if entry.versions.len() > VERSIONS_SHOWN {
+            @if entry.versions.len() > newest.len().min(VERSIONS_SHOWN) {
                 p { code { "clusterctl releases list " (id) } " lists all " (entry.versions.len()) "." }
             }
         }

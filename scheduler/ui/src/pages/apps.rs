@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::cold::{ColdCollect, ColdSort};
 use base::ids::{TaskId, canonical_path};
 use diagnosis::problems::{has_problem_wait, repeated_failure, serving_count};
 use diagnosis::waits::drain_wait;
@@ -32,7 +31,8 @@ use crate::parts::layout::Page;
 use crate::route::{app_url, group_url, project_url, segment, task_url};
 
 /// How an app is doing, worst first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub(super) enum AppHealth {
     /// It should serve, and none of its tasks does.
     Down,
@@ -45,6 +45,7 @@ pub(super) enum AppHealth {
     /// All its tasks serve, but they fail again and again.
     Failing,
     /// A failure has stopped the deployment that changes it, or older tasks serve and no deployment replaces them.
+    #[strum(serialize = "change failed")]
     ChangeFailed,
     /// A deployment changes it.
     Changing,
@@ -74,19 +75,7 @@ impl AppHealth {
 
     /// Returns its value in the filter of an address, which stays as it is for bookmarks.
     pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Down => "down",
-            Self::Unknown => "unknown",
-            Self::Degraded => "degraded",
-            Self::Draining => "draining",
-            Self::Failing => "failing",
-            Self::ChangeFailed => "change failed",
-            Self::Changing => "changing",
-            Self::Running => "running",
-            Self::Scheduled => "scheduled",
-            Self::Completed => "completed",
-            Self::Suspended => "suspended",
-        }
+        self.into()
     }
 
     fn label(self) -> &'static str {
@@ -331,7 +320,10 @@ fn removal(state: &State, group: &str) -> Action {
         if with_data.is_empty() { None } else { Some(super::data_names::removed_data(state, group, claims)) };
     Action::removal(
         "Remove group",
-        &format!("Stops all tasks of its apps, and deletes everything in it.{}", dependents(state, group)),
+        &format!(
+            "Stops all tasks of its apps, and removes the apps and the groups in it. Shared volumes and jobs stay.{}",
+            dependents(state, group)
+        ),
         format!("/v2/groups{group}"),
         "clusterctl remove --group",
         group,
@@ -361,7 +353,7 @@ fn rows<'s>(context: &PageContext<'s>, group: &'s str) -> Vec<Row<'s>> {
     let is_filtered = is_filtered(query);
     let groups = state.groups_in(group).filter(|_| !is_filtered);
     let mut groups: BTreeMap<String, GroupSummary> =
-        groups.map(|group| (group.id.to_string(), GroupSummary::EMPTY)).cold_collect();
+        groups.map(|group| (group.id.to_string(), GroupSummary::EMPTY)).collect();
     for app in below {
         let path = app.entry.app.id.as_str();
         let inner = path[group.trim_end_matches('/').len() + 1..].split_once('/');
@@ -380,10 +372,10 @@ fn rows<'s>(context: &PageContext<'s>, group: &'s str) -> Vec<Row<'s>> {
         |app: &AppSummary<'_>, part: f64| (part * 1000.0) as u64 * u64::from(app.entry.app.instances);
     let order = query.get("sort").unwrap_or_default();
     match order {
-        "changed" => apps.cold_sort_by_key(|app| Reverse(app.entry.app.version)),
-        "restarts" => apps.cold_sort_by_key(|app| Reverse(app.entry.restarts_after_failures())),
-        "cpus" => apps.cold_sort_by_key(|app| Reverse(amount(app, app.entry.app.cpus))),
-        "mem" => apps.cold_sort_by_key(|app| Reverse(amount(app, app.entry.app.mem))),
+        "changed" => apps.sort_by_key(|app| Reverse(app.entry.app.version)),
+        "restarts" => apps.sort_by_key(|app| Reverse(app.entry.restarts_after_failures())),
+        "cpus" => apps.sort_by_key(|app| Reverse(amount(app, app.entry.app.cpus))),
+        "mem" => apps.sort_by_key(|app| Reverse(amount(app, app.entry.app.mem))),
         _ => {}
     }
     let groups = groups.into_iter().map(|(id, summary)| Row::Group(id, summary));

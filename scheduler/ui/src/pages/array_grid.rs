@@ -9,7 +9,8 @@ use crate::route::task_url;
 const CELLS_MAX: u32 = 1_000;
 
 /// The state of an index. A cell with several shows the last of theirs in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 enum CellState {
     Succeeded,
     Pending,
@@ -19,12 +20,7 @@ enum CellState {
 
 impl CellState {
     fn name(self) -> &'static str {
-        match self {
-            Self::Succeeded => "succeeded",
-            Self::Pending => "pending",
-            Self::Running => "running",
-            Self::Failed => "failed",
-        }
+        self.into()
     }
 }
 

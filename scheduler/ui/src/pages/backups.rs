@@ -177,14 +177,17 @@ fn targeting(label: &'static str) -> Action {
     let field = |name, label: &str, example| {
         ActionField::new(FieldTarget::Body, FieldInput::Line(example), name, label)
     };
+    let masked = |name, label: &str, example| {
+        ActionField::new(FieldTarget::Body, FieldInput::Password(example), name, label)
+    };
     let effect = "Backs up all data, now and on a schedule. Keep the password outside of the cluster: nothing can be \
                   restored without it.";
     let mut form = action(label, effect, "enable", None);
     form.command += " {target}";
     form.with(field("target", "Bucket or directory", "s3:https://HOST/BUCKET"))
-        .with(field("password", "Password", ""))
+        .with(masked("password", "Password", ""))
         .with(field("accessKeyId", "Access key ID", "for a bucket").optional(""))
-        .with(field("secretAccessKey", "Secret access key", "for a bucket").optional(""))
+        .with(masked("secretAccessKey", "Secret access key", "for a bucket").optional(""))
         .with(field("region", "Region", "the default").optional(""))
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use base::cold::ColdSort;
 use maud::{Markup, html};
 use spec::app::App;
 use spec::task::template::{ContainerRole, TemplateContainer};
@@ -81,7 +80,7 @@ fn row(container: &TemplateContainer<'_>, tasks: &[&Task]) -> TableRow {
 pub(super) fn names(app: &App) -> Vec<&str> {
     let template = app.template();
     let mut containers: Vec<_> = template.containers().filter(|_| template.is_composite()).collect();
-    containers.cold_sort_by_key(|container| container.role != ContainerRole::Main);
+    containers.sort_by_key(|container| container.role != ContainerRole::Main);
     containers.iter().map(|container| container.name).collect()
 }
 

@@ -139,7 +139,11 @@ pub(super) fn job_page(context: &PageContext<'_>, id: Option<&str>) -> Page {
             let id = entry.job.id.to_string();
             let edited = Some((id.clone(), Some(job_tag(&entry.job))));
             let read = |document: &Value| Some(spec::job::create(document).ok()?.with_stop_time());
-            (format!("Edit {id}"), edited, shortened(context.principal.visible_job(&entry.job), read))
+            (
+                format!("Edit {id}"),
+                edited,
+                shortened(context.principal.visible_job(&entry, context.whole), read),
+            )
         }
     };
     let editor = Editor {

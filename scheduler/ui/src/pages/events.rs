@@ -101,6 +101,7 @@ fn event_line(event: &Event) -> Option<Markup> {
             };
             html! { (agent_link(agent)) (change) }
         }
+        Event::OpeningsChanged => html! { a href="/ui/network#firewall" { "The firewall" } " has changed" },
         Event::TimeSetBack => html! { "The cluster's time was set back" },
         Event::MastersChanged => html! { a href="/ui/masters" { "The masters" } " have changed" },
         Event::DeploymentStarted { deployment } => html! { (deployment_name(deployment)) " started" },

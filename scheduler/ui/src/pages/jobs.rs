@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use base::cold::ColdSort;
 use base::ids::{GroupId, JobId};
 use base::time::Timestamp;
 use diagnosis::problems::skip_reason;
@@ -10,7 +9,7 @@ use diagnosis::waits::RunWaits;
 use maud::{Markup, html};
 use spec::job::Job;
 use spec::wire::TaskState;
-use state::{Attempt, Condition, EndedRun, JobEntry, Run, RunInfo, RunOutcome, State, Task, short_task};
+use state::{Attempt, Condition, EndedRun, JobEntry, Run, RunInfo, RunOutcome, Task, short_task};
 
 use super::app::{pretty, task_badge};
 use super::array_grid::array_grid;
@@ -41,7 +40,7 @@ pub(super) fn list_page_of_jobs(context: &PageContext<'_>) -> Page {
     let jobs =
         context.state.jobs.values().filter(|entry| entry.job.id.as_str().to_lowercase().contains(&text));
     let mut jobs: Vec<&Arc<JobEntry>> = jobs.collect();
-    jobs.cold_sort_by_key(|entry| (entry.job.id.as_str() != text, !has_failed(entry)));
+    jobs.sort_by_key(|entry| (entry.job.id.as_str() != text, !has_failed(entry)));
     let shown = list_page(&jobs, "/ui/jobs", context.query);
     let scheduled = context
         .state
@@ -189,7 +188,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
         section data-key="definition" {
             details {
                 summary { "Definition" }
-                pre tabindex="0" { code { (pretty(&context.principal.visible_job(&entry.job))) } }
+                pre tabindex="0" { code { (pretty(&context.principal.visible_job(entry, context.whole))) } }
             }
         }
     };
@@ -197,7 +196,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
 }
 
 fn heading(context: &PageContext<'_>, job: &Job) -> Masthead {
-    let (start, others) = job_actions(context.state, job);
+    let (start, others) = job_actions(context, job);
     Masthead {
         crumb: html! { a href="/ui/jobs" { "Jobs" } },
         name: html! { (job.id) },
@@ -207,13 +206,13 @@ fn heading(context: &PageContext<'_>, job: &Job) -> Masthead {
             (start.main().render(context.principal))
             (menu(context.principal, &others))
         },
-        below: html! { @if let Some(text) = &job.description { p.quiet { (text) } } },
+        below: html! { @if let Some(text) = &job.description { p.quiet { (spec::explain::masking::mask_text(text)) } } },
     }
 }
 
 /// Returns the action that starts a run, and the others.
-fn job_actions(state: &State, job: &Job) -> (Action, Vec<Action>) {
-    let id = &job.id;
+fn job_actions(context: &PageContext<'_>, job: &Job) -> (Action, Vec<Action>) {
+    let (state, id) = (context.state, &job.id);
     let url = format!("/v1/jobs/{}", segment(id));
     let start = Action::new(
         "Run now",
@@ -234,7 +233,14 @@ fn job_actions(state: &State, job: &Job) -> (Action, Vec<Action>) {
         id.as_str(),
         volumes,
     );
-    let last = state.job(id).and_then(|entry| entry.ended_runs().first()?.info.array.clone());
+    // The request repeats the viewer's own last run, so it is offered only if that is the one on top of the page.
+    let viewer = context.principal.as_submitter(context.whole);
+    let ended = state.job(id).map(|entry| entry.ended_runs()).unwrap_or_default();
+    let has_own = ended.iter().any(|run| run.info.submitter.is(&viewer));
+    let is_repeated = |run: &RunInfo| {
+        run.submitter.is(&viewer) || !has_own && context.whole.may_change_run(&run.submitter, &viewer)
+    };
+    let last = ended.first().filter(|run| is_repeated(&run.info)).and_then(|run| run.info.array.clone());
     let may_repeat = last.is_some_and(|array| !array.is_complete()) && state.runs_of(id).next().is_none();
     let repeat = may_repeat.then(|| {
         Action::new(
@@ -254,7 +260,7 @@ fn active_run(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run, is_ope
     let mut tasks: Vec<&Arc<Task>> = context.state.tasks_of_run(id).collect();
     let running = tasks.iter().filter(|task| task.condition == Condition::Running).count();
     let rank = |task: &Task| task.identity.as_ref().map(|identity| identity.rank);
-    tasks.cold_sort_by_key(|task| (task.condition == Condition::Running, rank(task)));
+    tasks.sort_by_key(|task| (task.condition == Condition::Running, rank(task)));
     let stop = Action::new(
         "Stop",
         "Stops its tasks. The run is not retried.",
@@ -318,7 +324,7 @@ fn is_explained_by_attempt(run: &EndedRun) -> bool {
 fn attempts(context: &PageContext<'_>, info: &RunInfo, is_open: bool) -> Markup {
     let failure = info.last_failure().filter(|last| last.state != TaskState::Finished);
     let mut listed: Vec<&Arc<Attempt>> = info.attempts.iter().rev().collect();
-    listed.cold_sort_by_key(|attempt| Some(*attempt) != failure);
+    listed.sort_by_key(|attempt| Some(*attempt) != failure);
     let attempt_item = |attempt: &Arc<Attempt>| {
         let task = info.task_of(attempt);
         html! {

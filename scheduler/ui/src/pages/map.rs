@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::{ColdCollect, ColdSort};
 use base::ids::Owner;
 use maud::{Markup, html};
 use spec::primitives::resources::Resources;
@@ -73,12 +72,12 @@ fn owner(task: &Task) -> &Owner {
 pub(super) fn page(context: &PageContext<'_>) -> Page {
     let (agents, query) = (&context.state.agents, context.query);
     let names = agents.values().take(AGENTS_MAX).flat_map(|agent| agent.info.attributes.keys());
-    let names: BTreeSet<&str> = names.map(String::as_str).cold_collect();
+    let names: BTreeSet<&str> = names.map(String::as_str).collect();
     let offered = names.iter().take(ATTRIBUTES_OFFERED_MAX).map(|name| (*name, *name));
     let options: Vec<(&str, &str)> = [("", "nothing")].into_iter().chain(offered).collect();
     let by = query.get("by").unwrap_or_default();
     let mut drawn: Vec<&Arc<Agent>> = agents.values().take(AGENTS_MAX).collect();
-    drawn.cold_sort_by(|one, other| one.info.hostname.cmp(&other.info.hostname));
+    drawn.sort_by(|one, other| one.info.hostname.cmp(&other.info.hostname));
     let scale = scale(context, &drawn);
     let mut groups: BTreeMap<&str, Vec<&Arc<Agent>>> = BTreeMap::new();
     for agent in drawn {
@@ -131,10 +130,10 @@ fn scale<'a>(context: &PageContext<'a>, agents: &[&Arc<Agent>]) -> MapScale<'a> 
         }
     }
     let mut sizes = Vec::from_iter(sizes);
-    sizes.cold_sort_by_key(|(_, size)| Reverse(*size));
+    sizes.sort_by_key(|(_, size)| Reverse(*size));
     scale.coloured = sizes.into_iter().take(OTHERS).map(|(part, _)| part).collect();
     // In the order of names, a part keeps its colour when it grows.
-    scale.coloured.cold_sort();
+    scale.coloured.sort();
     scale
 }
 
@@ -194,7 +193,7 @@ fn blocks(context: &PageContext<'_>, scale: &MapScale<'_>, agent: &Agent) -> Mar
             false => merged[scale.tone(&path)] += size,
         }
     }
-    blocks.cold_sort();
+    blocks.sort();
     let rest = scale.size(&agent.reserved).saturating_sub(sum);
     merged[OTHERS] += rest;
     blocks.extend(merged.into_iter().enumerate().map(|(tone, size)| (tone, Reverse(size), None)));

@@ -1,7 +1,6 @@
 //! The page of the masters: who leads, who votes, and how far each is.
 
-use base::cold::ColdSort;
-use diagnosis::measured::master_status::{self, MasterStatus, role_name};
+use diagnosis::measured::master_status::{self, MasterStatus};
 use maud::html;
 
 use crate::context::PageContext;
@@ -25,7 +24,7 @@ const COLUMNS: [TableColumn; 7] = [
 /// Returns the page.
 pub(super) fn page(context: &PageContext<'_>) -> Page {
     let mut masters: Vec<&MasterStatus> = context.masters.unwrap_or_default().iter().collect();
-    masters.cold_sort_by_key(|master| master.name());
+    masters.sort_by_key(|master| master.name());
     let content = html! {
         (super::machines::heading("Masters"))
         section data-key="masters" {
@@ -59,7 +58,7 @@ fn row(context: &PageContext<'_>, master: &MasterStatus) -> TableRow {
         format!("clusterctl masters remove {name}"),
     );
     let role = html! {
-        (role_name(master.role))
+        (master.role.name())
         @if master.leader { " " (badge("blue", "leader")) }
     };
     let state = html! {

@@ -13,6 +13,7 @@ mod containers;
 mod data_names;
 mod editor;
 mod events;
+mod firewall;
 mod jobs;
 mod load;
 pub(crate) mod log_view;

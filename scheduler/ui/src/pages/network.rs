@@ -1,7 +1,6 @@
 //! The page of the cluster network: its machines with their subnets, and the addresses of apps and services.
 
 use api::{NetworkAddressInfo, NetworkMachineInfo, NetworkStatus};
-use base::cold::ColdSort;
 use maud::{Markup, html};
 
 use crate::context::PageContext;
@@ -32,12 +31,12 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         }
         None => html! { (heading) section { p { "Network status is unavailable without the leader." } } },
     };
-    Page::new("Network", "app: agent:", content)
+    Page::new("Network", "app: agent:", html! { (content) (super::firewall::section(context)) })
 }
 
 fn enabled(context: &PageContext<'_>, heading: &Masthead, network: &NetworkStatus) -> Markup {
     let mut machines: Vec<&NetworkMachineInfo> = network.machines.iter().collect();
-    machines.cold_sort_by_key(|machine| (machine.problem.is_none(), machine.ready, &machine.host));
+    machines.sort_by_key(|machine| (machine.problem.is_none(), machine.ready, &machine.host));
     let shown = list_page(&network.addresses, "/ui/network", context.query);
     let state = html! {
         (badge("green", "enabled"))

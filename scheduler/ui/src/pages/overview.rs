@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use api::ClusterStatus;
-use base::cold::ColdSort;
 use base::ids::{AgentId, AppId, GroupId};
 use base::time::Timestamp;
 use diagnosis::problems::{Problem, ProblemCause, ProblemGroup, ProblemKind, Severity};
@@ -116,7 +115,7 @@ fn cause_item(context: &PageContext<'_>, group: &ProblemGroup, effects_shown: us
     let drained = (cause.cause == ProblemCause::Scheduling).then(agent).flatten();
     let mut effects = Vec::from_iter(effects);
     // The apps of a dead machine wait for what its volumes offer.
-    effects.cold_sort_by_key(|effect| effect.kind != ProblemKind::Volume);
+    effects.sort_by_key(|effect| effect.kind != ProblemKind::Volume);
     let more = effects_left_out + effects.len().saturating_sub(effects_shown);
     html! {
         li data-key=(problem_key(cause)) {
@@ -148,7 +147,7 @@ fn cause_item(context: &PageContext<'_>, group: &ProblemGroup, effects_shown: us
 }
 
 fn problem_key(problem: &Problem) -> String {
-    format!("{} {} {} {}", kind_name(problem.kind), problem.name, problem.agent, problem.cause.text())
+    format!("{} {} {} {}", problem.kind.name(), problem.name, problem.agent, problem.cause.text())
 }
 
 fn problem_name(problem: &Problem, severity: Severity) -> Markup {
@@ -158,23 +157,7 @@ fn problem_name(problem: &Problem, severity: Severity) -> Markup {
         Severity::Warning => ("orange", "warning"),
         Severity::Notice => ("grey", "notice"),
     };
-    html! { (badge(class, word)) " " a href=(problem_url(problem)) { (kind_name(problem.kind)) " " (problem.name) } }
-}
-
-pub(super) fn kind_name(kind: ProblemKind) -> &'static str {
-    match kind {
-        ProblemKind::Master => "master",
-        ProblemKind::Agent => "agent",
-        ProblemKind::Deployment => "deployment",
-        ProblemKind::App => "app",
-        ProblemKind::Job => "job",
-        ProblemKind::Access => "access",
-        ProblemKind::Channel => "channel",
-        ProblemKind::Route => "route",
-        ProblemKind::Store => "store",
-        ProblemKind::Backup => "backup",
-        ProblemKind::Volume => "volume",
-    }
+    html! { (badge(class, word)) " " a href=(problem_url(problem)) { (problem.kind.name()) " " (problem.name) } }
 }
 
 /// Returns the page that says more about a problem.
@@ -213,7 +196,7 @@ fn deployment_item(
     problems: &[ProblemGroup],
 ) -> Markup {
     let mut apps: Vec<&AppId> = deployment.actions().map(|action| &action.app).collect();
-    apps.cold_sort();
+    apps.sort();
     apps.dedup();
     let waits = deployment_waits(context.state, deployment, &context.measured.queue_reports, context.now);
     // In a chain of dependencies, the cause is the app that waits for no other.

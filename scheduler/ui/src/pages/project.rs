@@ -1,6 +1,5 @@
 //! The page of a Compose project: its services, problems, data, releases and logs.
 
-use base::cold::ColdSort;
 use base::ids::GroupId;
 use diagnosis::problems::{Problem, ProblemGroup, ProblemKind, group_by_cause};
 use maud::{Markup, html};
@@ -105,7 +104,7 @@ fn variables(context: &PageContext<'_>, group: &GroupId) -> Markup {
 }
 
 fn overview(context: &PageContext<'_>, group: &GroupId, mut apps: Vec<AppSummary<'_>>) -> Markup {
-    apps.cold_sort_by_key(|app| app.health);
+    apps.sort_by_key(|app| app.health);
     let rows: Vec<_> = apps.into_iter().map(Workload::of_app).collect();
     let shown = list_page(&rows, &project_url(group.as_str()), context.query);
     let mut problems =

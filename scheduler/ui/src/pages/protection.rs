@@ -1,6 +1,5 @@
 //! Whether the data of a project would survive the loss of its machine: the mirror and the backup of each volume.
 
-use base::cold::ColdSort;
 use base::ids::{GroupId, JobId};
 use diagnosis::problems::{Problem, ProblemCause};
 use maud::{Markup, html};
@@ -54,7 +53,7 @@ impl Protection {
 pub(super) fn section(context: &PageContext<'_>, group: &GroupId, problems: &[Problem]) -> Markup {
     let claims = context.state.volumes_with_data().filter(|claim| claim.key().is_in(group));
     let mut rows: Vec<_> = claims.map(|claim| row(context, claim, problems)).collect();
-    rows.cold_sort_by_key(|(protection, _)| *protection);
+    rows.sort_by_key(|(protection, _)| *protection);
     let total = rows.len();
     let columns = ["Volume", "Protection", "Host", "Mirror", "Backup", "Actions"].map(Text);
     let mut unsaved = backup_status(context.state).unsaved;

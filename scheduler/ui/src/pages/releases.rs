@@ -96,12 +96,19 @@ pub(super) fn rollback(
     group: &GroupId,
     release: &GroupRelease,
 ) -> Markup {
-    let Some((_, removed)) = context.state.return_to(group, release) else { return html! {} };
+    let Some((put, removed)) = context.state.return_to(group, release) else { return html! {} };
+    let rescaled = put.iter().map(|put| &put.app.0).filter_map(|app| {
+        let now = context.state.app(&app.id)?.app.instances;
+        let follows_load = app.autoscale.is_some() || app.per_agent;
+        (now != app.instances && !follows_load)
+            .then(|| format!(" {} goes from {now} to {} tasks.", app.id, app.instances))
+    });
+    let rescaled = String::from_iter(rescaled);
     let number = release.number;
     let removal =
         if removed.is_empty() { String::new() } else { format!(", and removes {}", listed(removed.iter())) };
     let effect = format!(
-        "Redeploys release {number} with its images, secrets and jobs{removal}. No data is rolled back or deleted, and routes keep \
+        "Redeploys release {number} with its images, secrets and jobs{removal}.{rescaled} No data is rolled back or deleted, and routes keep \
          their passwords."
     );
     let url = format!("/v1/releases{group}?to={number}&force=true");

@@ -53,8 +53,7 @@ fn in_sentences(subject: &str, reason: &str, now: Timestamp) -> String {
 }
 
 pub(super) fn explanation(context: &PageContext<'_>, problem: &Problem) -> Markup {
-    let kind =
-        if problem.kind == ProblemKind::Agent { "machine" } else { super::overview::kind_name(problem.kind) };
+    let kind = if problem.kind == ProblemKind::Agent { "machine" } else { problem.kind.name() };
     let text = in_sentences(&format!("{kind} {}", problem.name), &problem.text(context.state), context.now);
     sentence_with_links(context.state, &text, &problem.reason.commands())
 }

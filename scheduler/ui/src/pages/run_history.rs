@@ -4,6 +4,7 @@ use base::time::Timestamp;
 use maud::{Markup, html};
 use spec::wire::TotalUse;
 use state::{EndedRun, RunOutcome, RunRecord, StoredRecord};
+use views::json::run_list::shown_description;
 
 use crate::context::PageContext;
 use crate::parts::elements::TableColumn::{Number, Text};
@@ -30,7 +31,7 @@ pub(super) fn list(context: &PageContext<'_>) -> Markup {
     let number = text.parse::<u64>().ok();
     let is_wanted = |record: &StoredRecord| {
         record.id.job.as_str().contains(text)
-            || record.description.contains(text)
+            || record.description.contains(text) && shown_description(&record.description).contains(text)
             || number.is_some_and(|number| record.numbers.contains(&number))
     };
     let records =
@@ -54,7 +55,7 @@ fn row(context: &PageContext<'_>, record: &RunRecord) -> TableRow {
     let name = html! {
         @if let Some(number) = info.number { (number) " " }
         @if context.state.job(&info.id.job).is_some() { a href=(job_url(&info.id.job)) { (info.id.job) } } @else { (info.id.job) }
-        @if !record.description.is_empty() { br; span.quiet { (format!("{:.60}", record.description)) } }
+        @if !record.description.is_empty() { br; span.quiet { (format!("{:.60}", shown_description(&record.description))) } }
     };
     let cells = vec![
         name,

@@ -102,7 +102,8 @@ fn row(
     secret: &SecretRecord,
     users: Option<&SecretUsers>,
 ) -> TableRow {
-    let url = format!("/v1/secrets/{name}");
+    let (group, last) = name.split_at(name.rfind('/').map_or(0, |slash| slash + 1));
+    let url = format!("/v1/secrets/{group}{}", crate::route::segment(&last));
     let effect = format!("Replaces the value of {name}. Tasks get the new one when they next start.");
     let change = Action::new("Change", effect, "PUT", url.clone(), format!("clusterctl secrets put {name}"));
     let effect = "Running tasks keep its value, but new tasks that need the secret cannot start.";

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use api::{PartialAmounts, QuotaInfo, QuotaList, StandingInfo};
-use base::cold::ColdSort;
 use base::ids::GroupId;
 use base::time::Timestamp;
 use maud::{Markup, html};
@@ -115,7 +114,7 @@ pub(super) fn eviction_line(eviction: &Eviction) -> Markup {
 /// Returns what groups hold, with their guarantees and maxima. Of many groups, those with the largest shares are shown.
 pub(super) fn quota_section(context: &PageContext<'_>) -> Markup {
     let QuotaList { capacity, mut quotas } = quota_list(context.state, &GroupId::root());
-    quotas.cold_sort_by(|one, other| other.share.total_cmp(&one.share));
+    quotas.sort_by(|one, other| other.share.total_cmp(&one.share));
     html! {
         @if !quotas.is_empty() {
             section data-key="quotas" aria-labelledby="quotas" {

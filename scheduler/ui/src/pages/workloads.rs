@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::RouteInfo;
-use base::cold::ColdCollect;
 use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use maud::{Markup, html};
@@ -95,7 +94,7 @@ impl<'s> Workload<'s> {
     }
 
     fn url(&self, routes: &[RouteInfo]) -> Markup {
-        let ids: BTreeSet<&str> = self.ids().map(AppId::as_str).cold_collect();
+        let ids: BTreeSet<&str> = self.ids().map(AppId::as_str).collect();
         let own = routes.iter().filter(|route| ids.contains(route.app.as_str()));
         let others = own.clone().count().saturating_sub(1);
         let main = own.min_by_key(|route| {

@@ -79,6 +79,8 @@ pub(crate) enum FieldInput {
     /// A line, with an example.
     Line(&'static str),
     Lines,
+    /// A line that is masked, and emptied when the form is sent.
+    Password(&'static str),
     /// One of these values, each with its text.
     Choice(&'static [(&'static str, &'static str)]),
 }
@@ -108,7 +110,7 @@ impl Action {
     }
 
     /// Adds a JSON body.
-    pub fn with_body(self, body: Value) -> Self {
+    pub(crate) fn with_body(self, body: Value) -> Self {
         Self { body: Some(body), ..self }
     }
 
@@ -135,7 +137,7 @@ impl Action {
     }
 
     /// Lets the action replace data at `path` although that is protected, and says so.
-    pub fn overriding_protection(self, state: &State, path: &str) -> Self {
+    pub(crate) fn overriding_protection(self, state: &State, path: &str) -> Self {
         let Some(group) = state.protected_group(path) else { return self };
         Self {
             effect: format!("{} This overrides the protection of {group}.", self.effect),
@@ -146,7 +148,7 @@ impl Action {
     }
 
     /// Has the person type `name` before the action can be sent.
-    pub fn confirmed_by(self, name: &str) -> Self {
+    pub(crate) fn confirmed_by(self, name: &str) -> Self {
         self.with_field(FieldTarget::Confirmation, "confirmation", format!("Type {name} to confirm"), name)
     }
 
@@ -214,8 +216,9 @@ impl Action {
     }
 }
 
-/// What may be typed as the end of an address. Browsers resolve segments of dots, which would lead to another route.
-const PATH_PATTERN: &str = r"(?!(.*\/)?\.+(\/|$))[\w.\/\-]+";
+/// What may be typed as the end of an address. Browsers resolve segments of dots, which would lead to another route, and a
+/// slash at the end would leave only the group.
+const PATH_PATTERN: &str = r"(?!(.*\/)?\.+(\/|$))[\w.\/\-]*[\w.\-]";
 
 impl ActionField {
     /// Creates an empty field that has to be filled.
@@ -261,6 +264,10 @@ impl ActionField {
                             pattern=[(self.target == FieldTarget::Path).then_some(PATH_PATTERN)]
                             title=[(self.target == FieldTarget::Path).then_some("Letters, digits and the characters -_./")]
                             required[is_required] name=(name) value=(value) data-in=(place) data-option=[option];
+                    }
+                    FieldInput::Password(example) => {
+                        input type="password" autocomplete="new-password" placeholder=(example) required[is_required] name=(name)
+                            data-in=(place) data-option=[option];
                     }
                     FieldInput::Lines => {
                         textarea rows="3" autocomplete="off" autocapitalize="off" spellcheck="false" required name=(name)

@@ -33,7 +33,8 @@ impl TaskLimits {
 }
 
 /// What the numbers of a chart count.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 enum ChartUnit {
     Cores,
     Bytes,
@@ -45,13 +46,7 @@ enum ChartUnit {
 
 impl ChartUnit {
     fn name(self) -> &'static str {
-        match self {
-            Self::Cores => "cores",
-            Self::Bytes => "bytes",
-            Self::Rate => "rate",
-            Self::Millis => "millis",
-            Self::Count => "count",
-        }
+        self.into()
     }
 
     /// Rounds up, so that a small use does not look like none.

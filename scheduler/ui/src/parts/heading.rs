@@ -23,7 +23,7 @@ impl Masthead {
     }
 
     /// Adds the buttons.
-    pub fn with_tools(self, tools: Markup) -> Self {
+    pub(crate) fn with_tools(self, tools: Markup) -> Self {
         Self { tools, ..self }
     }
 }

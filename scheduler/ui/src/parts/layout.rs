@@ -1,6 +1,5 @@
 //! The frame of every page: title, navigation, search, the name of the client's access token, and how old the state is.
 
-use base::cold::ColdSort;
 use base::ids::TaskId;
 use maud::{DOCTYPE, Markup, html};
 use spec::primitives::cluster_label::ClusterLabel;
@@ -103,7 +102,7 @@ fn navigation(route: &PageRoute) -> Markup {
 /// Returns a whole page.
 pub(crate) fn frame(context: &PageContext<'_>, route: &PageRoute, page: &Page) -> String {
     let mut masters: Vec<_> = context.state.masters.values().collect();
-    masters.cold_sort_by(|one, other| one.info.name.cmp(&other.info.name));
+    masters.sort_by(|one, other| one.info.name.cmp(&other.info.name));
     let search = context.query.get("q").filter(|_| *route == PageRoute::Apps).unwrap_or_default();
     let whole = html! {
         (DOCTYPE)
@@ -166,10 +165,7 @@ fn warning(context: &PageContext<'_>) -> Markup {
             "The leader was not queried or did not respond, so usage and pending reasons are unavailable."
                 .to_owned()
         }
-        StateFreshness::OlderLeader => {
-            "The leader runs an older release, so usage and pending reasons are unavailable until it is upgraded."
-                .to_owned()
-        }
+
         StateFreshness::Leaderless => "No leader is known, so the cluster is read-only.".to_owned(),
     };
     html! {

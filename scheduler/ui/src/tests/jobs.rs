@@ -26,6 +26,7 @@ fn failed_run(job: &Job, name: &str, ended_at: Timestamp) -> Arc<EndedRun> {
         container: None,
     };
     let info = RunInfo {
+        is_beside: false,
         awaits: Default::default(),
         env: Default::default(),
         id: RunId::new(job.id.clone(), name).unwrap(),
