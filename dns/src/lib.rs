@@ -38,10 +38,3 @@ pub use zone::{
     EndpointReadiness, ListedService, SrvProtocol, TTL_SECONDS, Zone, ZonePort, ZoneSettings, ZoneTask,
     is_valid_domain, list_names,
 };
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex, also after a panic elsewhere: the guarded values are consistent between any two statements.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -6,15 +6,16 @@ pub mod tls;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::{Mutex, MutexGuard};
 use routes::{BackendProtocol, PortTransport};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -27,6 +28,7 @@ use crate::limits::{
     BUFFER_BYTES, CONNECT_TIMEOUT, EJECTION_INTERVAL, LAST_RESORT_CONNECT_TIMEOUT, POOL_IDLE_TIMEOUT,
     RESPONSE_HEADERS_MAX, SILENCE_MAX, STREAM_WINDOW_BYTES,
 };
+use crate::metrics::AnswerCounters;
 use crate::peer::Upload;
 use liveness::WatchedStream;
 use tls::{TlsClient, TlsPeer};
@@ -36,6 +38,7 @@ pub struct Backend {
     pub address: SocketAddr,
     /// The value of sticky cookies, which is the same on every ingress.
     pub token: u64,
+    pub answers: AnswerCounters,
     transport: PortTransport,
     tls: Option<TlsClient>,
     ejected: AtomicBool,
@@ -84,6 +87,7 @@ impl Backend {
         Self {
             address,
             token,
+            answers: AnswerCounters::default(),
             transport,
             tls: None,
             ejected: false.into(),
@@ -119,7 +123,7 @@ impl Backend {
         self.silent.load(Relaxed)
     }
 
-    pub fn set_given_up(&self, given_up: bool) {
+    pub(crate) fn set_given_up(&self, given_up: bool) {
         self.given_up.send_if_modified(|known| std::mem::replace(known, given_up) != given_up);
     }
 
@@ -128,22 +132,22 @@ impl Backend {
     }
 
     /// Completes when the task is given up, and does not hold the backend.
-    pub fn until_given_up(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn until_given_up(&self) -> impl Future<Output = ()> + use<> {
         let mut given_up = self.given_up.subscribe();
         async move { drop(given_up.wait_for(|given_up| *given_up).await) }
     }
 
     /// Returns whether a failure to connect may pass by itself: a full queue and an outage both answer nothing.
-    pub fn may_be_busy(&self, error: &io::Error) -> bool {
+    pub(crate) fn may_be_busy(&self, error: &io::Error) -> bool {
         error.kind() == io::ErrorKind::TimedOut && !self.is_given_up()
     }
 
-    pub fn is_ejected(&self) -> bool {
+    pub(crate) fn is_ejected(&self) -> bool {
         self.ejected.load(Relaxed)
     }
 
     /// Keeps traffic away until the backend accepts a connection again. UDP has no such test, and returns after a pause.
-    pub fn eject(self: &Arc<Self>, reason: &dyn std::fmt::Display) {
+    pub(crate) fn eject(self: &Arc<Self>, reason: &dyn std::fmt::Display) {
         if self.ejected.swap(true, Relaxed) {
             return;
         }
@@ -224,7 +228,7 @@ impl Backend {
     }
 
     fn pool(&self, worker: usize) -> MutexGuard<'_, BackendPool> {
-        self.pools[worker].lock().unwrap_or_else(PoisonError::into_inner)
+        self.pools[worker].lock()
     }
 
     /// Takes a pooled connection.

@@ -10,7 +10,8 @@ use crate::backend::Backend;
 use crate::limits::ATTEMPTS_MAX;
 
 /// Weighted round robin. Each backend owns as many points as its weight, and requests step through all points with a
-/// stride that spreads a backend's turns evenly.
+/// stride that spreads a backend's turns evenly. Each round begins at another point: otherwise a client that repeats its requests in
+/// a fixed order could have one task get all those for a page, and old and new tasks could not be compared.
 pub struct Balancer {
     /// Each backend, after the end of its range of points.
     backends: Vec<(u64, Arc<Backend>)>,
@@ -41,8 +42,12 @@ impl Balancer {
         self.backends.iter().any(|(_, own)| Arc::ptr_eq(own, backend))
     }
 
+    pub(crate) fn backends(&self) -> impl Iterator<Item = &Arc<Backend>> {
+        self.backends.iter().map(|(_, backend)| backend)
+    }
+
     /// Returns whether some backend is not ejected.
-    pub fn has_usable(&self) -> bool {
+    pub(crate) fn has_usable(&self) -> bool {
         self.backends.iter().any(|(_, backend)| !backend.is_ejected())
     }
 
@@ -69,15 +74,19 @@ impl Balancer {
     }
 
     fn draw(&self) -> Option<&Arc<Backend>> {
-        let turn = self.turn.fetch_add(1, Relaxed).checked_rem(self.points)?;
-        let point = turn.wrapping_mul(self.stride) % self.points;
+        let turn = self.turn.fetch_add(1, Relaxed);
+        // The multiples of the golden section have no period.
+        let fraction = turn.checked_div(self.points)?.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let start = ((u128::from(fraction) * u128::from(self.points)) >> 64) as u64;
+        let step = (turn % self.points + start) % self.points;
+        let point = step.wrapping_mul(self.stride) % self.points;
         Some(&self.backends[self.backends.partition_point(|(end, _)| *end <= point)].1)
     }
 }
 
 /// The backends that have failed one request or connection.
 #[derive(Default)]
-pub struct FailedAttempts {
+pub(crate) struct FailedAttempts {
     pub backends: Vec<SocketAddr>,
     counted: usize,
     first_at: Option<Instant>,
@@ -85,7 +94,7 @@ pub struct FailedAttempts {
 
 impl FailedAttempts {
     /// Notes a failure, and returns whether to try again. Backends that `may_be_busy` are tried for as long as `patience`.
-    pub fn allow_another(&mut self, backend: &Backend, may_be_busy: bool, patience: Duration) -> bool {
+    pub(crate) fn allow_another(&mut self, backend: &Backend, may_be_busy: bool, patience: Duration) -> bool {
         let waited = self.first_at.get_or_insert_with(Instant::now).elapsed();
         if !self.backends.contains(&backend.address) {
             self.backends.push(backend.address);
@@ -109,9 +118,18 @@ mod tests {
     #[test]
     fn backends_get_exactly_their_shares_in_mixed_order() {
         let balancer = balancer(&[(90, "127.0.0.1:1"), (0, "127.0.0.1:2"), (27, "127.0.0.1:3")]);
-        let ports: Vec<_> = (0..130).map(|_| balancer.pick(&[]).unwrap().address.port()).collect();
+        // Ten whole rounds.
+        let ports: Vec<_> = (7..143).map(|_| balancer.pick(&[]).unwrap().address.port()).skip(6).collect();
         assert_eq!([1, 2, 3].map(|port| ports.iter().filter(|&&got| got == port).count()), [100, 0, 30]);
-        assert!(ports.windows(2).all(|pair| pair != [3, 3]));
+        assert!(ports.chunks(13).all(|round| round.windows(2).all(|pair| pair != [3, 3])));
+    }
+
+    #[test]
+    fn a_request_that_recurs_in_a_fixed_order_reaches_every_backend() {
+        let balancer = balancer(&[(1, "10.0.0.1:1"), (1, "10.0.0.1:2")]);
+        let ports = Vec::from_iter((0..400).map(|_| balancer.pick(&[]).unwrap().address.port()));
+        let first = ports.iter().step_by(4).filter(|port| **port == 1).count();
+        assert!((30..70).contains(&first), "{first}");
     }
 
     #[test]

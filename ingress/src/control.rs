@@ -52,6 +52,8 @@ pub struct IngressStatus {
     pub draining: BTreeSet<SocketAddr>,
     /// Backends that get no traffic because they cannot be reached.
     pub ejected: BTreeSet<SocketAddr>,
+    /// The errors of all backends.
+    pub backend_errors: u64,
 }
 
 /// Returns a path of the control socket in the open directory `dir`. A socket's path is limited to 107 bytes, which the
@@ -99,7 +101,7 @@ impl ControlChannel {
 }
 
 /// Runs `attempt` until it reaches a process that is not on its way out. Such a process hangs up without an answer.
-pub async fn with_current_process<T, F: Future<Output = io::Result<T>>>(
+pub(crate) async fn with_current_process<T, F: Future<Output = io::Result<T>>>(
     attempt: impl Fn() -> F,
 ) -> io::Result<T> {
     let hung_up = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset, ErrorKind::BrokenPipe];

@@ -26,7 +26,7 @@ pub struct UdpCaller {
 
 /// Has the kernel name the called address of each datagram that arrives from now on. One that waits already seems to come from
 /// another caller, so a new socket needs this before it is bound.
-pub fn report_called_address(socket: &Socket) -> io::Result<()> {
+pub(crate) fn report_called_address(socket: &Socket) -> io::Result<()> {
     let (level, option) = match socket.local_addr()?.is_ipv4() {
         true => (libc::IPPROTO_IP, libc::IP_PKTINFO),
         false => (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO),

@@ -17,7 +17,7 @@ enum LinePart {
 
 /// Follows a request line through the reads of a connection.
 #[derive(Default)]
-pub struct TargetEscaper {
+pub(crate) struct TargetEscaper {
     part: LinePart,
     /// Input that has been escaped, and has not fitted into the reader's buffer.
     overflow: Bytes,
@@ -30,7 +30,7 @@ impl TargetEscaper {
     }
 
     /// Moves earlier input into `buffer`, and returns whether there was any.
-    pub fn take_overflow(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
+    pub(crate) fn take_overflow(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
         let length = self.overflow.len().min(buffer.remaining());
         buffer.put_slice(&self.overflow[..length]);
         self.overflow.advance(length);

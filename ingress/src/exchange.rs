@@ -90,6 +90,9 @@ impl HttpExchange {
     /// Counts the response as it begins, since a stream may go on for hours.
     pub fn answered(&mut self, dataplane: &Dataplane, status: u16) {
         self.status = Some(status);
+        if let Some(backend) = &self.backend {
+            backend.answers.count(status);
+        }
         match &self.settings {
             Some(settings) => settings.counters.count_response(status, self.started.elapsed()),
             None => dataplane.routing.load().unrouted.count_response(status, self.started.elapsed()),

@@ -29,7 +29,7 @@ const DATAGRAM_BYTES_MAX: usize = 65_535;
 const REPLY_GRACE: Duration = Duration::from_secs(1);
 
 /// Connects a client of `port` with a backend, until both have closed.
-pub async fn forward_tcp(
+pub(crate) async fn forward_tcp(
     dataplane: &Dataplane,
     client: TcpStream,
     ends: ConnectionEnds,
@@ -89,7 +89,7 @@ struct UdpFlow {
 type UdpFlows = HashMap<UdpCaller, (Arc<UdpFlow>, AbortOnDropHandle<()>)>;
 
 /// Serves a UDP port until the process retires.
-pub async fn forward_udp(dataplane: &Dataplane, socket: UdpSocket, port: u16) -> io::Result<()> {
+pub(crate) async fn forward_udp(dataplane: &Dataplane, socket: UdpSocket, port: u16) -> io::Result<()> {
     let (socket, key) = (Arc::new(socket), (PortTransport::Udp, port));
     let mut buffer = vec![MaybeUninit::uninit(); DATAGRAM_BYTES_MAX];
     let mut flows = UdpFlows::new();

@@ -50,7 +50,7 @@ pub async fn inherit(dir: &Path) -> io::Result<Option<Inheritance>> {
 }
 
 /// Sends the sockets to a successor, and returns once it serves them.
-pub async fn bequeath(
+pub(crate) async fn bequeath(
     successor: &mut ControlChannel,
     control: BorrowedFd<'_>,
     sockets: Vec<(ListenAddress, BorrowedFd<'_>)>,

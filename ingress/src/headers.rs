@@ -17,7 +17,8 @@ use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX};
 pub struct OwnAnswer(pub StatusCode, pub &'static str);
 
 const BAD_HOST: OwnAnswer = OwnAnswer(StatusCode::BAD_REQUEST, "The request needs exactly one valid host.\n");
-pub const BAD_PATH: OwnAnswer = OwnAnswer(StatusCode::BAD_REQUEST, "The path of the request is invalid.\n");
+pub(crate) const BAD_PATH: OwnAnswer =
+    OwnAnswer(StatusCode::BAD_REQUEST, "The path of the request is invalid.\n");
 
 /// What a request asks for, as the client wrote it.
 pub struct RequestTarget {
@@ -112,7 +113,7 @@ pub fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
 }
 
 /// Returns the protocol to which a request wants to switch. HTTP/2 is refused, since its requests would bypass the routes.
-pub fn wanted_upgrade(head: &Parts) -> Option<HeaderValue> {
+pub(crate) fn wanted_upgrade(head: &Parts) -> Option<HeaderValue> {
     let protocol = head.headers.get(UPGRADE)?;
     let name = protocol.to_str().ok()?.to_ascii_lowercase();
     let allowed = head.version == Version::HTTP_11 && !name.contains("h2") && !name.contains("http/");
@@ -120,13 +121,13 @@ pub fn wanted_upgrade(head: &Parts) -> Option<HeaderValue> {
 }
 
 /// Asks for a switch of protocols, or confirms it.
-pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
+pub(crate) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(UPGRADE, protocol);
 }
 
 /// Removes the headers that concern only one connection (RFC 9110, section 7.6.1), and those that `also` selects.
-pub fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
+pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
     let unwanted = |name: &&HeaderName| match name.as_str() {
         "connection"
         | "keep-alive"
@@ -165,7 +166,7 @@ fn is_reserved(name: &str) -> bool {
 }
 
 /// Removes a header, also where it has other signs for `-`.
-pub fn remove_in_any_spelling(headers: &mut HeaderMap, name: &HeaderName) {
+pub(crate) fn remove_in_any_spelling(headers: &mut HeaderMap, name: &HeaderName) {
     let name = name.as_str();
     let letter = |byte: u8| byte.is_ascii_alphanumeric().then_some(byte);
     let is_alike =
@@ -190,7 +191,7 @@ pub fn stripped<'a>(route: &'a HttpRoute, target: &RequestTarget) -> Option<(&'a
 }
 
 /// Turns the head of a client's request into that for a backend of `route`.
-pub fn rewrite_request(
+pub(crate) fn rewrite_request(
     head: &mut Parts,
     target: &RequestTarget,
     route: &HttpRoute,
@@ -243,7 +244,7 @@ pub fn rewrite_request(
 
 /// HTTP/2 allows a header for each cookie, and HTTP/1.1 only one for all (RFC 9113, section 8.2.3). Joined, they also count
 /// as one header.
-pub fn join_cookies(headers: &mut HeaderMap) {
+pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     if headers.get_all(COOKIE).iter().nth(1).is_some() {
         let cookies: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
         let joined = HeaderValue::from_bytes(&cookies.join(&b"; "[..])).expect("the parts are valid");
@@ -252,14 +253,14 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 }
 
 /// Returns the backend's token in the sticky cookie called `name`.
-pub fn sticky_token(headers: &HeaderMap, name: &str) -> Option<u64> {
+pub(crate) fn sticky_token(headers: &HeaderMap, name: &str) -> Option<u64> {
     let value =
         tokens(headers, &COOKIE, ';').find_map(|cookie| cookie.strip_prefix(name)?.strip_prefix('='))?;
     u64::from_str_radix(value, 16).ok()
 }
 
 /// Sets a sticky cookie, which shared caches must not pass on to other clients.
-pub fn set_sticky_token(headers: &mut HeaderMap, name: &str, token: u64) {
+pub(crate) fn set_sticky_token(headers: &mut HeaderMap, name: &str, token: u64) {
     if let Ok(cookie) = format!("{name}={token:016x}; Path=/; HttpOnly").try_into() {
         headers.append(SET_COOKIE, cookie);
         headers.append(CACHE_CONTROL, HeaderValue::from_static("private"));

@@ -54,7 +54,7 @@ impl ResolvesServerCert for TableCertificates {
 }
 
 /// The server's side of HTTP and TLS.
-pub struct HttpFrontend {
+pub(crate) struct HttpFrontend {
     pub dataplane: Arc<Dataplane>,
     tls: TlsAcceptor,
     http: auto::Builder<TokioExecutor>,

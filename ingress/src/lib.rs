@@ -41,6 +41,7 @@ mod shared_port;
 #[cfg(test)]
 mod tests;
 
+pub use backend::tls::AcceptAnyCertificate;
 pub use control::{IngressClient, IngressStatus};
 pub use options::IngressOptions;
 pub use process::{run, serve};

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 /// The target and headers of a request, beyond which it gets 431. Backends rarely accept more.
-pub const HEAD_BYTES_MAX: usize = 32 * 1024;
+pub(crate) const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// The headers of a request, beyond which it gets 431. Browsers send about twenty, and hyper parses this many on the stack.
-pub const HEADERS_MAX: usize = 100;
+pub(crate) const HEADERS_MAX: usize = 100;
 /// The default time for a TLS handshake, and for a request's head from its first byte, after which it gets 408. It leaves
 /// room for three retransmissions.
-pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default time that a request may make no progress before its response begins. It then gets 408 if its body has
 /// stalled, and otherwise 504. marathon-lb has the same.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -18,25 +18,25 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long a connection with unfinished responses may carry no body data. Event streams are often quiet for minutes.
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long an HTTP client may leave data unread or unacknowledged, while it occupies a backend.
-pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long input is discarded before a connection or an HTTP/2 stream is closed. Unread input causes a reset, which can
 /// destroy the response that says what was wrong.
-pub const LINGER: Duration = Duration::from_secs(2);
+pub(crate) const LINGER: Duration = Duration::from_secs(2);
 /// A client that closes its side of a connection this soon after a request may be waiting for the response. Later, it has left.
-pub const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(500);
+pub(crate) const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(500);
 /// How long the response to such a client may make no progress. If it has left after all, its backend works this long in vain.
-pub const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The headers of a response, beyond which the client gets 502. Browsers keep 180 cookies for a site, and each takes one.
-pub const RESPONSE_HEADERS_MAX: usize = 256;
+pub(crate) const RESPONSE_HEADERS_MAX: usize = 256;
 /// What is buffered for each direction of an HTTP/1.1 connection or an HTTP/2 stream. A response's head must fit.
 pub const BUFFER_BYTES: usize = 64 * 1024;
 /// Concurrent requests on one HTTP/2 connection. RFC 9113 recommends at least 100.
-pub const STREAMS_MAX: u32 = 128;
+pub(crate) const STREAMS_MAX: u32 = 128;
 /// The unread data of one HTTP/2 stream, which allows 10 MB/s at a round trip of 50 ms.
-pub const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
 /// Client connections; further ones wait in the kernel. At about 30 kB each, they fit a small machine. The limit is a third
 /// of the process's limit of open files if that is less.
-pub const CONNECTIONS_MAX: u32 = 50_000;
+pub(crate) const CONNECTIONS_MAX: u32 = 50_000;
 
 /// The attempts to connect and send for one request. A retry prefers another machine, so this outlasts three broken ones. An
 /// attempt to connect that gets no answer does not count: the backend may be busy, and is tried until the request's timeout.
@@ -46,39 +46,39 @@ pub const ATTEMPTS_MAX: usize = 4;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most for an ejected backend that is tried for want of another. Each attempt takes a random time up to this, so that
 /// requests that came together do not overflow the backend's queue together again.
-pub const LAST_RESORT_CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+pub(crate) const LAST_RESORT_CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a backend's machine may acknowledge nothing before the backend is ejected. Linux answers keepalive probes only
 /// once in 500 ms, so this is the least that survives a lost answer, and it keeps requests away within 2 s of a cut.
 pub const SILENCE_MAX: Duration = Duration::from_millis(1750);
 /// How long a quiet connection survives without an answer from the other machine. The masters give up on one after about 85 s.
-pub const OUTAGE_MAX: Duration = Duration::from_secs(120);
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(120);
 /// How often an ejected backend is tried, with a connection that carries no request.
-pub const EJECTION_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const EJECTION_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an idle HTTP/1.1 connection to a backend is reused. Gunicorn closes one after 2 s, and a request that crosses
 /// the close could not be repeated.
-pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The clients of one UDP port, each of which takes a socket. A further one displaces the longest idle.
-pub const UDP_FLOWS_MAX: usize = 4096;
+pub(crate) const UDP_FLOWS_MAX: usize = 4096;
 /// How many it displaces. Finding them reads all flows, which each new client must not cause.
-pub const UDP_FLOWS_EVICTED: usize = 128;
+pub(crate) const UDP_FLOWS_EVICTED: usize = 128;
 /// How long a UDP client keeps its backend without a datagram. Linux's connection tracking has the same.
-pub const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a process that was replaced serves its remaining connections, so that old programs do not pile up.
-pub const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(crate) const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long a process that is stopped waits for its requests. That is well within what service managers allow.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// One message on the control socket, which is enough for 10,000 routes with a certificate each.
 pub const MESSAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// One exchange on the control socket, which may include writing the table to a busy disk.
-pub const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size at which the access log is rotated. One older file is kept, so together they hold over 500,000 requests.
-pub const ACCESS_LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
+pub(crate) const ACCESS_LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Lines that wait for the access log's disk. Further ones are dropped, so that the disk cannot delay requests.
-pub const ACCESS_LOG_QUEUE_MAX: usize = 16_384;
+pub(crate) const ACCESS_LOG_QUEUE_MAX: usize = 16_384;
 
 /// The clients that one rate limit tells apart, in about 4 MB. Further ones share a single allowance.
-pub const RATE_CLIENTS_MAX: usize = 65_536;
+pub(crate) const RATE_CLIENTS_MAX: usize = 65_536;
 /// How long a request may wait for its password to be hashed, or for an authentication service.
-pub const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const AUTH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -62,7 +62,7 @@ impl IngressWorkers {
     }
 
     /// Returns whether no client is connected.
-    pub fn are_idle(&self) -> bool {
+    pub(crate) fn are_idle(&self) -> bool {
         self.room.available_permits() == self.capacity as usize
     }
 
@@ -135,7 +135,7 @@ fn expects_proxy_header(dataplane: &Dataplane, listener: ListenAddress, peer: Ip
 }
 
 /// The sockets of a process, by the addresses that were asked for.
-pub struct IngressListeners {
+pub(crate) struct IngressListeners {
     workers: Arc<IngressWorkers>,
     open: BTreeMap<ListenAddress, (Socket, JoinHandle<io::Result<()>>)>,
     /// Why the others are not open.

@@ -1,10 +1,11 @@
-//! The counters of an app.
+//! The counters of an app, and of each of its tasks.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use routes::{AppTraffic, LATENCY_BOUNDS_MICROS};
+use routes::{Answers, AppTraffic, LATENCY_BOUNDS_MICROS};
 
 /// A number that only grows.
 #[derive(Default)]
@@ -55,6 +56,26 @@ impl TrafficCounters {
             connections: self.connections.get(),
             latency_buckets: self.latency_buckets.iter().map(TrafficCounter::get).collect(),
             latency_sum_micros: self.latency_sum_micros.get(),
+            backends: BTreeMap::new(),
         }
+    }
+}
+
+/// The live form of [`Answers`].
+#[derive(Default)]
+pub struct AnswerCounters {
+    served: TrafficCounter,
+    failed: TrafficCounter,
+}
+
+impl AnswerCounters {
+    pub fn count(&self, status: u16) {
+        let counter = if status >= 500 { &self.failed } else { &self.served };
+        counter.add(1);
+    }
+
+    pub fn read(&self) -> Answers {
+        let errors = self.failed.get();
+        Answers { requests: self.served.get() + errors, errors }
     }
 }

@@ -27,7 +27,7 @@ pub struct IngressOptions {
     pub threads: Option<usize>,
     /// Writes a line of JSON for each request to `access.log`.
     pub access_log: bool,
-    /// See [`HEAD_TIMEOUT`].
+    /// See `HEAD_TIMEOUT`.
     pub head_timeout: Duration,
     /// Names the program's build. It is only reported, so that an agent can tell whether to replace the process.
     pub build: String,

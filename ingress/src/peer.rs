@@ -81,39 +81,39 @@ impl Downstream {
         self.is_in_head() && !self.body_unread.load(Relaxed)
     }
 
-    pub fn set_body_unread(&self, unread: bool) {
+    pub(crate) fn set_body_unread(&self, unread: bool) {
         self.body_unread.store(unread, Relaxed);
     }
 
     /// Notes that the connection turns into a tunnel.
-    pub fn switch_protocols(&self) {
+    pub(crate) fn switch_protocols(&self) {
         self.switched.store(true, Relaxed);
     }
 
     /// Returns whether the connection carries HTTP/1.
-    pub fn is_http1(&self) -> bool {
+    pub(crate) fn is_http1(&self) -> bool {
         !self.is_http2() && !self.switched.load(Relaxed)
     }
 
     /// Returns whether a request is under way, and has made progress within `time`.
-    pub fn is_active_within(&self, time: Duration) -> bool {
+    pub(crate) fn is_active_within(&self, time: Duration) -> bool {
         self.busy.load(Relaxed) > 0 && self.progress.get().elapsed() < time
     }
 
-    pub fn is_http2(&self) -> bool {
+    pub(crate) fn is_http2(&self) -> bool {
         self.http2.load(Relaxed)
     }
 
-    pub fn is_in_head(&self) -> bool {
+    pub(crate) fn is_in_head(&self) -> bool {
         self.in_head.load(Relaxed)
     }
 
     /// Makes the next response the last one.
-    pub fn close_after_response(&self) {
+    pub(crate) fn close_after_response(&self) {
         self.closing.store(true, Relaxed);
     }
 
-    pub fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.closing.load(Relaxed)
     }
 

@@ -214,7 +214,8 @@ impl IngressProcess {
             IngressRequest::Status => {}
             IngressRequest::Stop => self.dataplane.stopping.cancel(),
             IngressRequest::Traffic => {
-                return timeout(CONTROL_TIMEOUT, channel.send(&self.compiler.traffic())).await?;
+                let traffic = self.compiler.traffic(&self.dataplane.routing.load());
+                return timeout(CONTROL_TIMEOUT, channel.send(&traffic)).await?;
             }
             IngressRequest::HandOver => {
                 let control = self.control.as_ref().ok_or(io::ErrorKind::NotConnected)?.as_fd();
@@ -289,6 +290,7 @@ impl IngressProcess {
                 .collect(),
             draining,
             ejected: self.compiler.ejected(),
+            backend_errors: self.compiler.backend_errors(),
         }
     }
 

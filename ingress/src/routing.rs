@@ -106,7 +106,7 @@ impl Routing {
 
 /// Turns tables into `Routing`s that share backends, counters and parsed keys with their predecessors.
 #[derive(Default)]
-pub struct TableCompiler {
+pub(crate) struct TableCompiler {
     backends: HashMap<(PortTransport, SocketAddr, Option<TlsPeer>), Weak<Backend>>,
     /// Those of the last table, by app and address.
     rules: BTreeMap<(String, String), Arc<LiveRules>>,
@@ -260,11 +260,21 @@ impl TableCompiler {
         backends.filter(|backend| backend.is_ejected()).map(|backend| backend.address).collect()
     }
 
-    pub fn traffic(&self) -> BTreeMap<String, AppTraffic> {
-        self.counters
-            .iter()
-            .filter_map(|(app, counters)| Some((app.clone(), counters.upgrade()?.read())))
-            .collect()
+    pub fn backend_errors(&self) -> u64 {
+        self.backends.values().filter_map(Weak::upgrade).map(|backend| backend.answers.read().errors).sum()
+    }
+
+    /// Returns the counters of each app, with those of its backends in `routing`.
+    pub fn traffic(&self, routing: &Routing) -> BTreeMap<String, AppTraffic> {
+        let counters = self.counters.iter().filter_map(|(app, counters)| Some((app, counters.upgrade()?)));
+        let mut traffic = BTreeMap::from_iter(counters.map(|(app, counters)| (app.clone(), counters.read())));
+
+        for live in &routing.routes {
+            let Some(of_app) = traffic.get_mut(&live.settings.route.app) else { continue };
+            let answered = live.balancer.backends().map(|backend| (backend.address, backend.answers.read()));
+            of_app.backends.extend(answered.filter(|(_, answers)| answers.requests > 0));
+        }
+        traffic
     }
 
     /// Forgets what is no longer used, and closes idle connections.

@@ -17,7 +17,7 @@ const HANDSHAKE: u8 = 22;
 const PEEK_PAUSE: Duration = Duration::from_millis(10);
 
 /// Whether a new connection belongs to an app that publishes its port. Nothing is taken from the stream.
-pub async fn is_for_app(dataplane: &Dataplane, stream: &TcpStream, port: u16) -> bool {
+pub(crate) async fn is_for_app(dataplane: &Dataplane, stream: &TcpStream, port: u16) -> bool {
     let is_local = || stream.local_addr().is_ok_and(|address| address.ip().to_canonical().is_loopback());
     let is_published = (dataplane.routing.load().ports.get(&(PortTransport::Tcp, port)))
         .is_some_and(|live| live.is_published && (!live.is_loopback || is_local()));

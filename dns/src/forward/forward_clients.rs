@@ -2,12 +2,12 @@
 //! is used to flood others.
 
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::forward::machine;
 use crate::forward::settings::IpNetwork;
-use crate::lock;
 
 /// Time after which the networks of containers are read again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ impl ForwardClients {
     }
 
     fn is_container(&self, ip: IpAddr) -> bool {
-        let (mut containers, now) = (lock(&self.containers), Instant::now());
+        let (mut containers, now) = (self.containers.lock(), Instant::now());
         let known = containers.take().filter(|(at, _)| now.saturating_duration_since(*at) < RECHECK_INTERVAL);
         let (_, networks) = containers.insert(known.unwrap_or_else(|| (now, machine::container_networks())));
         networks.iter().any(|network| network.contains(ip))

@@ -5,12 +5,11 @@
 
 use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{Shared, WeakShared};
-
-use crate::lock;
+use parking_lot::Mutex;
 
 type PendingAnswer = Pin<Box<dyn Future<Output = Arc<[u8]>> + Send>>;
 
@@ -29,7 +28,7 @@ struct InFlightEntry {
 
 impl Drop for InFlightEntry {
     fn drop(&mut self) {
-        lock(&self.table.0).remove(&self.key);
+        self.table.0.lock().remove(&self.key);
     }
 }
 
@@ -41,7 +40,7 @@ impl InFlight {
         key: Vec<u8>,
         ask: impl Future<Output = Vec<u8>> + Send + 'static,
     ) -> SharedAnswer {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         if let Some(answer) = table.get(&key).and_then(WeakShared::upgrade) {
             return answer;
         }
@@ -78,7 +77,7 @@ mod tests {
         answer.send(b"one".to_vec()).unwrap();
         assert_eq!((&*second.await, &*first.await, &*other.await), (&b"one"[..], &b"one"[..], &b"other"[..]));
         assert_eq!(sent.load(Ordering::SeqCst), 1);
-        assert!(lock(&table.0).is_empty());
+        assert!(table.0.lock().is_empty());
         assert_eq!(&*table.join(b"a".to_vec(), async { b"new".to_vec() }).await, b"new");
     }
 
@@ -92,6 +91,6 @@ mod tests {
         answer.send(b"one".to_vec()).unwrap();
         assert_eq!(&*second.await, b"one");
         drop(table.join(b"a".to_vec(), std::future::pending()));
-        assert!(lock(&table.0).is_empty(), "no client waits for it");
+        assert!(table.0.lock().is_empty(), "no client waits for it");
     }
 }

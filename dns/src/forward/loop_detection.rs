@@ -6,12 +6,11 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::lock;
 use crate::net::client::secure_random;
 use crate::wire::packet;
 
@@ -33,7 +32,7 @@ impl LoopDetector {
     /// Returns the question that shows whether `resolver`, which did not answer `query`, forwards to this
     /// server; `None` when that is known, or was tested lately.
     pub(crate) fn probe(&self, resolver: SocketAddr, query: &[u8], now: Instant) -> Option<Vec<u8>> {
-        let mut probes = lock(&self.0);
+        let mut probes = self.0.lock();
         let settled = |probe: &LoopProbe| probe.came_back || now < probe.sent + PROBE_AGAIN;
         if probes.get(&resolver).is_some_and(settled) {
             return None;
@@ -47,7 +46,7 @@ impl LoopDetector {
     /// Returns the resolver to which this question was sent as a probe, if it is one.
     pub(crate) fn probed_resolver(&self, query: &[u8]) -> Option<SocketAddr> {
         let label = packet::first_label(query)?;
-        let mut probes = lock(&self.0);
+        let mut probes = self.0.lock();
         let sent = |probe: &LoopProbe| label.eq_ignore_ascii_case(probe.label.as_bytes());
         let (resolver, probe) = probes.iter_mut().find(|(_, probe)| sent(probe))?;
         probe.came_back = true;

@@ -23,13 +23,14 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::Name;
+use parking_lot::Mutex;
 use system::connection_limits::{ConnectionLimits, ConnectionSlot, Limiter};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
@@ -42,7 +43,6 @@ use crate::forward::network_names::NetworkNames;
 use crate::forward::resolv_conf::{ClusterServers, ResolvConf};
 use crate::forward::settings::{ForwardSettings, ForwardZone, ResolverList};
 use crate::limits::{DNS_FAILURE_SECONDS_MAX, DNS_FORWARDS_MAX};
-use crate::lock;
 use crate::metrics::{CacheResult, DnsMetrics, ForwardResult};
 use crate::net::client::{self, Timeouts};
 use crate::wire::packet::{self, DnsTransport};
@@ -238,9 +238,9 @@ impl Upstream {
     /// while no resolver answers, or else the failure.
     pub(crate) fn answer_now(&self, query: &[u8], via: DnsTransport) -> Option<Vec<u8>> {
         let now = std::time::Instant::now();
-        let fresh = lock(&self.0.answers).fresh(query, now).map(|reply| (reply, CacheResult::Hit));
+        let fresh = self.0.answers.lock().fresh(query, now).map(|reply| (reply, CacheResult::Hit));
         let (reply, result) = fresh.or_else(|| {
-            let failure = lock(&self.0.failures).fresh(query, now)?;
+            let failure = self.0.failures.lock().fresh(query, now)?;
             let expired = self.0.stale(query).map(|reply| (reply, CacheResult::Expired));
             Some(expired.unwrap_or((failure, CacheResult::Failure)))
         })?;
@@ -316,7 +316,7 @@ impl UpstreamInner {
 
     /// Returns the last answer to a question, if it is not too old.
     fn stale(&self, query: &[u8]) -> Option<Vec<u8>> {
-        lock(&self.answers).stale(query, STALE_TTL, std::time::Instant::now())
+        self.answers.lock().stale(query, STALE_TTL, std::time::Instant::now())
     }
 
     async fn ask_resolvers(&self, query: &[u8], via: DnsTransport, client: IpAddr) -> Vec<u8> {
@@ -326,7 +326,7 @@ impl UpstreamInner {
         }
         let (reply, ttl) = match self.ask_in_turn(&resolvers, query, via).await {
             Some(reply) if !is_failure(&reply) => {
-                lock(&self.answers).put(query, &reply, client, std::time::Instant::now());
+                self.answers.lock().put(query, &reply, client, std::time::Instant::now());
                 return reply;
             }
             Some(error) => (error, ERROR_TTL),
@@ -335,7 +335,7 @@ impl UpstreamInner {
                 (packet::error(query, ResponseCode::ServFail), ttl)
             }
         };
-        lock(&self.failures).put_for(query, &reply, client, ttl, std::time::Instant::now());
+        self.failures.lock().put_for(query, &reply, client, ttl, std::time::Instant::now());
         reply
     }
 
@@ -409,7 +409,7 @@ impl UpstreamInner {
     }
 
     fn has_answered_since(&self, resolver: SocketAddr, start: Instant) -> bool {
-        lock(&self.health).get(&resolver).is_some_and(|health| health.answered_at >= Some(start))
+        self.health.lock().get(&resolver).is_some_and(|health| health.answered_at >= Some(start))
     }
 
     /// Asks a resolver for the root when the answer to another query is late, so that one name which it cannot find does not make it
@@ -418,7 +418,7 @@ impl UpstreamInner {
         let start = Instant::now();
         sleep(TIMEOUTS.resend).await;
         let is_due = {
-            let mut health = lock(&self.health);
+            let mut health = self.health.lock();
             let ResolverHealth { answered_at, checked_at, .. } = health.entry(resolver).or_default();
             let is_due = *answered_at < Some(start) && *checked_at < Some(start);
             *checked_at = is_due.then(Instant::now).or(*checked_at);
@@ -432,7 +432,7 @@ impl UpstreamInner {
 
     /// Records whether a resolver has answered a query that was sent at `start`.
     fn record_result(&self, resolver: SocketAddr, start: Instant, is_answered: bool) {
-        let (mut health, now) = (lock(&self.health), Some(Instant::now()));
+        let (mut health, now) = (self.health.lock(), Some(Instant::now()));
         let ResolverHealth { answered_at, silent_at, .. } = health.entry(resolver).or_default();
         if is_answered {
             (*answered_at, *silent_at) = (now, None);
@@ -444,7 +444,7 @@ impl UpstreamInner {
     /// Returns the resolvers in their order, and those last that have not answered lately: each would delay
     /// the answer by seconds.
     fn silent_last(&self, resolvers: &[SocketAddr]) -> Vec<SocketAddr> {
-        let (health, now) = (lock(&self.health), Instant::now());
+        let (health, now) = (self.health.lock(), Instant::now());
         let silent_at = |resolver: &SocketAddr| health.get(resolver)?.silent_at;
         let mut resolvers = resolvers.to_vec();
         resolvers.sort_by_key(|resolver| silent_at(resolver).is_some_and(|since| now < since + SILENCE));
@@ -590,7 +590,7 @@ mod tests {
         let upstream = Upstream::fixed(silent.each_ref().map(|socket| socket.local_addr().unwrap()));
         let question = testing::query("example.org.", RecordType::A, None);
         let expired = testing::reply(&question, [[192, 0, 2, 9]], 0);
-        lock(&upstream.0.answers).put_for(&question, &expired, container(1), 0, std::time::Instant::now());
+        upstream.0.answers.lock().put_for(&question, &expired, container(1), 0, std::time::Instant::now());
         let slot = upstream.admit(container(1)).unwrap();
         let reply = upstream.answer(&question, DnsTransport::Udp, container(1), slot).await;
         assert!(!is_failure(&reply), "the expired answer");

@@ -4,18 +4,18 @@
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
+use parking_lot::Mutex;
 use system::{clock, files};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::forward::cache::Cache;
-use crate::lock;
 use crate::wire::packet;
 
 /// Shortest time between two writes of the file.
@@ -53,7 +53,7 @@ impl LastAnswers {
     pub fn read(file: &Path) -> Self {
         let last = Self::default();
         match std::fs::read(file) {
-            Ok(bytes) => lock(&last.0.answers).add_expired(&bytes, Instant::now(), clock::now()),
+            Ok(bytes) => last.0.answers.lock().add_expired(&bytes, Instant::now(), clock::now()),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 tracing::warn!(file = %file.display(), %error, "the last DNS answers were not read")
@@ -66,7 +66,7 @@ impl LastAnswers {
     pub async fn keep_in(self, file: PathBuf) {
         loop {
             self.0.changed.notified().await;
-            let bytes = lock(&self.0.answers).to_bytes(Instant::now(), clock::now());
+            let bytes = self.0.answers.lock().to_bytes(Instant::now(), clock::now());
             // There are about 20 MiB at most.
             let pause = WRITE_PAUSE + WRITE_PAUSE_PER_BYTE * bytes.len() as u32;
             let path = file.clone();
@@ -82,7 +82,7 @@ impl LastAnswers {
     /// Notes the answer of a master to this client. Those that are truncated or must not be cached are left out. Masters
     /// say NXDOMAIN only if the name has no records at all, so it replaces the answers for other types too (RFC 8020).
     pub(crate) fn put(&self, query: &[u8], reply: &[u8], client: IpAddr) {
-        let mut answers = lock(&self.0.answers);
+        let mut answers = self.0.answers.lock();
         if packet::code(reply) == ResponseCode::NXDomain {
             let (mut query, mut reply) = (query.to_vec(), reply.to_vec());
             for kind in TASK_RECORDS {
@@ -107,17 +107,17 @@ impl LastAnswers {
 
     /// Whether the last answer to a query has not expired.
     pub(crate) fn has_fresh(&self, query: &[u8]) -> bool {
-        lock(&self.0.answers).has_fresh(query, Instant::now())
+        self.0.answers.lock().has_fresh(query, Instant::now())
     }
 
     /// Returns the time since the last answer to a query has come; `None` if there is none.
     pub(crate) fn age(&self, query: &[u8]) -> Option<Duration> {
-        lock(&self.0.answers).age(query, Instant::now())
+        self.0.answers.lock().age(query, Instant::now())
     }
 
     /// Returns the last answer to a query, with this time to live in seconds.
     pub(crate) fn get(&self, query: &[u8], ttl: u32) -> Option<Vec<u8>> {
-        lock(&self.0.answers).stale(query, ttl, Instant::now())
+        self.0.answers.lock().stale(query, ttl, Instant::now())
     }
 }
 

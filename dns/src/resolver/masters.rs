@@ -17,22 +17,23 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use hickory_proto::op::ResponseCode;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use crate::forward;
 use crate::forward::in_flight::InFlight;
 use crate::net::client::{Timeouts, secure_random};
 use crate::resolver::last_answers::LastAnswers;
 use crate::server::LEADERLESS_MAX;
 use crate::wire::answer;
 use crate::wire::packet::{self, DnsTransport};
-use crate::{forward, lock};
 
 /// Masters answer from memory, in the same data centre. Five of them can be tried before a stub resolver
 /// repeats its query after the usual five seconds.
@@ -93,7 +94,7 @@ impl MasterLookup {
 
     /// Returns the last answer to a question while no master can be reached.
     pub(crate) fn answer_now(&self, query: &[u8], via: DnsTransport) -> Option<Vec<u8>> {
-        if lock(&self.leaderless).as_ref().is_none_or(|reachable| !reachable.is_empty()) {
+        if self.leaderless.lock().as_ref().is_none_or(|reachable| !reachable.is_empty()) {
             return None;
         }
         self.last_answer(query, via)
@@ -121,7 +122,7 @@ impl MasterLookup {
 
     /// Does the same for a question of [`packet::bare_query`]. The answer may be too large for the client.
     async fn ask(self: &Arc<Self>, query: &[u8], via: DnsTransport, client: IpAddr) -> Vec<u8> {
-        let leaderless = lock(&self.leaderless).clone();
+        let leaderless = self.leaderless.lock().clone();
         let reachable = match leaderless {
             Some(reachable) => reachable,
             None => match self.ask_in_turn(query, via, client).await {
@@ -175,8 +176,7 @@ impl MasterLookup {
         masters
     }
 
-    /// Asks these masters for old answers, and returns the one with the newest data ([`age_of`]). Masters of release 0.2 and
-    /// earlier do not know this question, and refuse it.
+    /// Asks these masters for old answers, and returns the one with the newest data ([`age_of`]).
     async fn ask_for_stale(
         &self,
         reachable: &[SocketAddr],
@@ -210,7 +210,7 @@ impl MasterLookup {
 
     /// Notes that no master has a leader, and begins to look for one that has.
     fn begin_outage(self: &Arc<Self>, reachable: Arc<[SocketAddr]>) {
-        if lock(&self.leaderless).replace(reachable).is_none() {
+        if self.leaderless.lock().replace(reachable).is_none() {
             tokio::spawn(wait_for_leader(Arc::downgrade(self)));
         }
     }
@@ -227,13 +227,13 @@ impl MasterLookup {
                 Ok(reply) if packet::code(&reply) == ResponseCode::ServFail => reachable.push(master),
                 Ok(_) => {
                     self.preferred.store(position, Ordering::Relaxed);
-                    *lock(&self.leaderless) = None;
+                    *self.leaderless.lock() = None;
                     return true;
                 }
                 Err(_) => {}
             }
         }
-        *lock(&self.leaderless) = Some(reachable.into());
+        *self.leaderless.lock() = Some(reachable.into());
         false
     }
 }

@@ -155,6 +155,10 @@ impl Handler for MasterNames {
         Some(zone)
     }
 
+    fn is_closed_to(&self, client: IpAddr) -> bool {
+        self.zone.load().is_closed_to(client)
+    }
+
     fn answer_now(&self, query: &Query, packet: &[u8], via: DnsTransport, client: IpAddr) -> Option<Vec<u8>> {
         let zone = self.zone.load();
         let asked = query.edns.and_then(|edns| edns.cluster);

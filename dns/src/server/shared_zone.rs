@@ -1,10 +1,11 @@
 //! The zone that one part of a master updates while others answer from it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+
+use parking_lot::Mutex;
 
 use super::asked_names::AskedNames;
-use crate::lock;
 use crate::zone::Zone;
 
 /// The names of a cluster as they are now. Clones share them. If no query has read the zone since its last change, the next one
@@ -39,13 +40,13 @@ impl SharedZone {
     pub fn load(&self) -> Arc<Zone> {
         // Before the lock: the next update leaves it to readers.
         self.0.is_read.store(true, Ordering::Relaxed);
-        lock(&self.0.zone).clone()
+        self.0.zone.lock().clone()
     }
 
     /// Changes the zone. Readers see all of the change or nothing, and may have to wait for it: it must not take longer than a
     /// few milliseconds. Only one part of a master may call this and [`Self::update_copy`].
     pub fn update<T>(&self, change: impl FnOnce(&mut Zone) -> T) -> T {
-        let mut zone = lock(&self.0.zone);
+        let mut zone = self.0.zone.lock();
         if self.0.is_read.swap(false, Ordering::Relaxed) {
             drop(zone);
             return self.update_copy(change);
@@ -56,10 +57,10 @@ impl SharedZone {
     /// Does the same as [`Self::update`] with a copy, in which only the parts that change are new. No reader waits, however long
     /// the change takes.
     pub fn update_copy<T>(&self, change: impl FnOnce(&mut Zone) -> T) -> T {
-        let mut next = Zone::clone(&lock(&self.0.zone));
+        let mut next = Zone::clone(&self.0.zone.lock());
         let result = change(&mut next);
         // Dropped after the lock, since it may be large.
-        let _earlier = std::mem::replace(&mut *lock(&self.0.zone), Arc::new(next));
+        let _earlier = std::mem::replace(&mut *self.0.zone.lock(), Arc::new(next));
         result
     }
 }
@@ -72,7 +73,7 @@ mod tests {
     #[test]
     fn a_zone_is_only_copied_if_it_was_read() {
         let shared = SharedZone::new(Zone::new(ZoneSettings::default()));
-        let place = || Arc::as_ptr(&lock(&shared.0.zone));
+        let place = || Arc::as_ptr(&shared.0.zone.lock());
         let unread = place();
         shared.update(|zone| zone.set_serial(1));
         assert_eq!(place(), unread);
@@ -81,7 +82,7 @@ mod tests {
         assert_eq!((reader.serial(), shared.load().serial()), (1, 2));
         // A reader can keep a zone for longer than one update.
         shared.update(|zone| zone.set_serial(3));
-        let reader = Arc::clone(&lock(&shared.0.zone));
+        let reader = Arc::clone(&shared.0.zone.lock());
         shared.update(|zone| zone.set_serial(4));
         assert_eq!((reader.serial(), shared.load().serial()), (3, 4));
     }
@@ -91,7 +92,7 @@ mod tests {
         let shared = SharedZone::new(Zone::new(ZoneSettings::default()));
         let is_free = shared.update_copy(|zone| {
             zone.set_serial(1);
-            shared.0.zone.try_lock().is_ok_and(|current| current.serial() != 1)
+            shared.0.zone.try_lock().is_some_and(|current| current.serial() != 1)
         });
         assert!(is_free && shared.load().serial() == 1);
     }

@@ -12,11 +12,12 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, PipeReader};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::ResponseCode;
+use parking_lot::Mutex;
 use system::connection_limits::{
     Activity, ConnectionLimits, ConnectionSlot, Limiter, UnreadBytes, WorkGuard,
 };
@@ -36,7 +37,6 @@ use crate::limits::{
     DNS_LARGE_ANSWERS_PER_NETWORK_MAX, DNS_UNREAD_BYTES_MAX, DNS_UNREAD_PER_ADDRESS_BYTES_MAX,
     DNS_WAITING_MAX,
 };
-use crate::lock;
 use crate::metrics::{DnsMetrics, ResponseCounts};
 use crate::net::client::{frame, read_frame, secure_random};
 use crate::net::datagrams::{self, OutgoingDatagrams, Peer, ReceivedDatagrams};
@@ -99,6 +99,11 @@ pub(crate) trait Handler: Send + Sync + 'static {
     /// the machines of the cluster, also if it is too old for answers. By default there is none.
     fn choose_zone(&self, _answers: &mut EncodedAnswers) -> Option<Arc<Zone>> {
         None
+    }
+
+    /// Whether the connections of a client are closed at once.
+    fn is_closed_to(&self, _client: IpAddr) -> bool {
+        false
     }
 
     /// Returns the answer if no other server has to be asked. Must not block.
@@ -383,6 +388,9 @@ impl<H: Handler> UdpThread<H> {
         while self.waiting.try_join_next().is_some() {}
         let (at, zone) = (Instant::now(), self.server.handler.choose_zone(&mut self.answers));
         for (packet, peer) in received {
+            if zone.as_ref().is_some_and(|zone| zone.is_closed_to(peer.ip())) {
+                continue;
+            }
             self.answer_or_defer(zone.as_deref(), packet, peer, at);
         }
         self.send(at);
@@ -519,6 +527,7 @@ impl<H: Handler> TcpServer<H> {
         loop {
             while open.try_join_next().is_some() {}
             match listener.accept().await {
+                Ok((_, client)) if self.handler.is_closed_to(client.ip()) => {}
                 Ok((stream, client)) => {
                     let (server, activity) = (self.clone(), Arc::<Activity>::default());
                     let Some(slot) = limiter.admit(client.ip(), &activity) else {
@@ -615,7 +624,7 @@ impl<H: Handler> TcpServer<H> {
     /// Decides what is done with a packet. If that takes time and the client has used up its share, the error is the time at which it
     /// has a share again.
     fn handle(&self, packet: &[u8], ip: IpAddr) -> Result<PacketAction, Instant> {
-        let (mut reply, mut answers, mut shares) = (Vec::new(), lock(&self.answers), lock(&self.shares));
+        let (mut reply, mut answers, mut shares) = (Vec::new(), self.answers.lock(), self.shares.lock());
         let zone = self.handler.choose_zone(&mut answers);
         if answers.answer_if_encoded(packet, &mut reply) {
             return Ok(PacketAction::Reply(reply));

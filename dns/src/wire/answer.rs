@@ -21,7 +21,7 @@ mod tests;
 
 /// Largest UDP answer that passes every network without fragments (DNS flag day 2020), even if the client
 /// offers more.
-pub const UDP_SIZE_MAX: u16 = 1232;
+pub(crate) const UDP_SIZE_MAX: u16 = 1232;
 
 /// The priority and weight of every SRV record (Mesos-DNS' defaults).
 const SRV_PRIORITY: u16 = 0;

@@ -16,7 +16,7 @@ use crate::wire::answer::UDP_SIZE_MAX;
 mod tests;
 
 /// Largest UDP answer to clients without EDNS (RFC 1035, section 4.2.1).
-pub const UDP_SIZE_MIN: u16 = 512;
+pub(crate) const UDP_SIZE_MIN: u16 = 512;
 
 /// Length of the header of a message.
 pub(crate) const HEADER: usize = 12;
@@ -306,7 +306,7 @@ pub(crate) fn set_type(query: &mut [u8], kind: RecordType) {
 }
 
 /// Returns the query for the next server, with an id of its own, for the same records. Of an OPT record only
-/// the size, up to [`UDP_SIZE_MAX`], and the flag for signatures are kept. Options only concern two neighbours (RFC
+/// the size, up to `UDP_SIZE_MAX`, and the flag for signatures are kept. Options only concern two neighbours (RFC
 /// 6891, section 6.1.1): clients that share an answer would get each other's cookies.
 pub fn forwarded_query(query: &[u8], id: u16) -> Option<Vec<u8>> {
     let (question, offer) = (question(query)?, edns(query, &records(query)?)?);
@@ -367,7 +367,7 @@ pub(crate) fn remove_opt(reply: &mut Vec<u8>) {
 }
 
 /// Returns a query like `query` for the name with `label` in front; `None` when that name is too long.
-pub fn query_below(query: &[u8], label: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn query_below(query: &[u8], label: &[u8]) -> Option<Vec<u8>> {
     let question = question(query)?;
     let length = u8::try_from(label.len()).ok().filter(|length| (1..=63).contains(length))?;
     let fits = 1 + label.len() + question.bytes.len() - 4 <= NAME_MAX;

@@ -18,6 +18,7 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RecordType};
 use imbl::{OrdMap, OrdSet};
 use spec::dns::names::{self, MARATHON};
+use spec::wire::firewall::FirewallTable;
 use uuid::Uuid;
 
 use crate::wire::answer::{self, NameRecords, Selection, SrvHost, SrvTarget, ZoneAnswer};
@@ -72,6 +73,8 @@ pub struct Zone {
     agents: Arc<[IpAddr]>,
     /// The addresses of all agents, also of those that are silent or lost, in order, each once.
     machines: Arc<[IpAddr]>,
+    /// Says which clients get no answer. Without it all do.
+    firewall: Option<Arc<FirewallTable>>,
     /// The addresses of the agents by their host names, which lie outside of the zone.
     machine_names: Arc<HashMap<String, IpAddr>>,
     /// The tasks by [`EndpointReadiness`], each in one of the maps, so that a shared name finds those that it contains
@@ -105,6 +108,7 @@ impl Zone {
             name_servers: Arc::new([]),
             agents: Arc::new([]),
             machines: Arc::new([]),
+            firewall: None,
             machine_names: Arc::default(),
             tasks: Default::default(),
             hashes: TaskHashIndex::default(),
@@ -231,6 +235,16 @@ impl Zone {
     /// Sets the addresses of all agents, also of those that are silent or lost.
     pub fn set_machines(&mut self, agents: impl IntoIterator<Item = IpAddr>) {
         self.machines = in_order(agents);
+    }
+
+    /// Sets who is an outsider.
+    pub fn set_firewall(&mut self, table: Option<FirewallTable>) {
+        self.firewall = table.map(Arc::new);
+    }
+
+    /// Whether a client gets no answer at all, since the names would tell it where tasks listen.
+    pub(crate) fn is_closed_to(&self, client: IpAddr) -> bool {
+        self.firewall.as_ref().is_some_and(|table| table.is_outsider(client))
     }
 
     /// Sets the host names of agents. Of several agents with one name, the last counts.

@@ -72,7 +72,7 @@ impl WatchedStream {
     }
 
     /// Watches the connection only once its task is given up. A probe each second is too much for thousands of quiet WebSockets.
-    pub fn into_tunnel(self, backend: &Backend) -> io::Result<Self> {
+    pub(crate) fn into_tunnel(self, backend: &Backend) -> io::Result<Self> {
         keep_alive(&self.stream)?;
         Ok(Self { pause: Some(Box::pin(backend.until_given_up())), is_tunnel: true, ..self })
     }
@@ -104,7 +104,7 @@ impl WatchedStream {
 }
 
 /// Returns whether an error means that the other end has closed the connection, rather than vanished.
-pub fn is_closed_by_peer(error: &io::Error) -> bool {
+pub(crate) fn is_closed_by_peer(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::NotConnected)
 }
 

@@ -45,7 +45,7 @@ pub enum Trust {
     Roots(String),
 }
 
-pub struct TlsClient(TlsConnector, ServerName<'static>);
+pub(crate) struct TlsClient(TlsConnector, ServerName<'static>);
 
 fn roots(certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> Arc<RootCertStore> {
     let mut store = RootCertStore::empty();
@@ -58,7 +58,9 @@ impl TlsClient {
         let builder = ClientConfig::builder_with_provider(crypto_provider());
         let builder = builder.with_safe_default_protocol_versions().expect("ring supports them");
         let builder = match &peer.trust {
-            Trust::Anyone => builder.dangerous().with_custom_certificate_verifier(Arc::new(Unverified)),
+            Trust::Anyone => {
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
+            }
             Trust::System => builder.with_root_certificates(SYSTEM_ROOTS.clone()),
             Trust::Roots(pem) => builder
                 .with_root_certificates(roots(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten())),
@@ -77,12 +79,12 @@ impl TlsClient {
     }
 }
 
+/// Accepts every certificate. Signatures are not verified either: they would only prove that the server has
+/// the key of a certificate that nothing vouches for.
 #[derive(Debug)]
-struct Unverified;
+pub struct AcceptAnyCertificate;
 
-type Signed = Result<HandshakeSignatureValid, Error>;
-
-impl ServerCertVerifier for Unverified {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -94,15 +96,37 @@ impl ServerCertVerifier for Unverified {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> Signed {
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
         Ok(HandshakeSignatureValid::assertion())
     }
 
-    fn verify_tls13_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> Signed {
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
         Ok(HandshakeSignatureValid::assertion())
     }
 
+    /// What servers may sign with: every scheme in use, also those that `ring` could not verify.
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        crypto_provider().signature_verification_algorithms.supported_schemes()
+        vec![
+            SignatureScheme::ECDSA_NISTP256_SHA256,
+            SignatureScheme::ECDSA_NISTP384_SHA384,
+            SignatureScheme::ECDSA_NISTP521_SHA512,
+            SignatureScheme::ED25519,
+            SignatureScheme::RSA_PSS_SHA256,
+            SignatureScheme::RSA_PSS_SHA384,
+            SignatureScheme::RSA_PSS_SHA512,
+            SignatureScheme::RSA_PKCS1_SHA256,
+            SignatureScheme::RSA_PKCS1_SHA384,
+            SignatureScheme::RSA_PKCS1_SHA512,
+        ]
     }
 }

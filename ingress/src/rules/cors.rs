@@ -9,7 +9,7 @@ use hyper::http::request::Parts;
 
 use super::LiveRules;
 
-pub fn is_preflight(head: &Parts) -> bool {
+pub(crate) fn is_preflight(head: &Parts) -> bool {
     head.method == Method::OPTIONS
         && head.headers.contains_key(ORIGIN)
         && head.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
@@ -17,7 +17,7 @@ pub fn is_preflight(head: &Parts) -> bool {
 
 impl LiveRules {
     /// Adds the headers of the rule to the response for a page at `origin`.
-    pub fn add_cors(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>, is_preflight: bool) {
+    pub(crate) fn add_cors(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>, is_preflight: bool) {
         for (name, value) in &self.cors {
             if name == ACCESS_CONTROL_ALLOW_ORIGIN {
                 let mut listed = value.to_str().unwrap_or_default().split(',').map(str::trim);

@@ -77,14 +77,14 @@ impl LiveRules {
         })
     }
 
-    pub fn edit_request(&self, headers: &mut HeaderMap) {
+    pub(crate) fn edit_request(&self, headers: &mut HeaderMap) {
         self.request_headers.iter().for_each(|(name, _)| remove_in_any_spelling(headers, name));
         for (name, value) in self.request_headers.iter().filter(|(_, value)| !value.is_empty()) {
             headers.insert(name, value.clone());
         }
     }
 
-    pub fn edit_response(&self, headers: &mut HeaderMap, is_https: bool) {
+    pub(crate) fn edit_response(&self, headers: &mut HeaderMap, is_https: bool) {
         for (name, value) in &self.response_headers {
             if value.is_empty() {
                 headers.remove(name);

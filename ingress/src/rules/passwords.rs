@@ -1,12 +1,12 @@
 //! Basic authentication. Hashes are slow by design, so they run beside the workers, and a right password is hashed only once.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{PoisonError, RwLock};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE};
+use parking_lot::RwLock;
 use routes::htpasswd::{self, PasswordHash};
 use routes::{BasicAuth, PageKind};
 use tokio::sync::Mutex;
@@ -60,11 +60,11 @@ impl Passwords {
     }
 
     /// Returns whether the request's password has been right before, and then adds the name of its user.
-    pub fn recognize(&self, headers: &mut HeaderMap) -> bool {
+    pub(crate) fn recognize(&self, headers: &mut HeaderMap) -> bool {
         let mut values = headers.get_all(AUTHORIZATION).iter();
         // A backend might believe a second one.
         let only = values.next().filter(|_| values.next().is_none());
-        let accepted = self.accepted.read().unwrap_or_else(PoisonError::into_inner);
+        let accepted = self.accepted.read();
         let Some(user) = only.and_then(|value| accepted.get(value)) else { return false };
         if let Some(name) = &self.user_header {
             headers.insert(name, user.clone());
@@ -93,7 +93,7 @@ impl Passwords {
             let user = HeaderValue::try_from(name).or(Err(WRONG))?;
             // A clone would keep the connection's whole buffer.
             let value = HeaderValue::from_bytes(headers[AUTHORIZATION].as_bytes()).or(Err(WRONG))?;
-            let mut accepted = self.accepted.write().unwrap_or_else(PoisonError::into_inner);
+            let mut accepted = self.accepted.write();
             // The same password can be written in many ways.
             if accepted.len() >= 4 * self.users.len() {
                 accepted.clear();

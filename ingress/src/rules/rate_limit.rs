@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use routes::RateLimit;
 
 use crate::limits::RATE_CLIENTS_MAX;
@@ -28,7 +28,7 @@ impl RateLimiter {
 
     /// Counts a request, or returns how long the client has to wait.
     pub fn take(&self, client: IpAddr, now: Instant) -> Result<(), Duration> {
-        let (buckets, swept_at) = &mut *self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let (buckets, swept_at) = &mut *self.buckets.lock();
         if now >= *swept_at + SWEEP_INTERVAL {
             buckets.retain(|_, full_at| *full_at > now);
             *swept_at = now;

@@ -41,13 +41,13 @@ impl SideDoors {
     }
 
     /// Whether the app might take a request that has matched `route` for one of a route with other restrictions.
-    pub fn is_ambiguous(&self, route: &HttpRoute, host: &str, path: &str) -> bool {
+    pub(crate) fn is_ambiguous(&self, route: &HttpRoute, host: &str, path: &str) -> bool {
         let Some((index, routes)) = &self.lenient else { return false };
         let other = index.find(routes, host, &paths::lenient(path), false);
         climbs(path) || other.is_some_and(|other| other.restricts_access() && other.rules != route.rules)
     }
 
-    pub fn remove_identity(&self, headers: &mut HeaderMap) {
+    pub(crate) fn remove_identity(&self, headers: &mut HeaderMap) {
         self.identity.iter().for_each(|name| remove_in_any_spelling(headers, name));
     }
 }

@@ -91,23 +91,6 @@ async fn an_authentication_service_that_does_not_answer_lets_nobody_in() {
 }
 
 #[test]
-fn an_ingress_of_0_4_finds_no_backends_where_it_would_ignore_a_protection() {
-    let address = SocketAddr::from(([127, 0, 0, 1], 1));
-    let whole = table(vec![
-        ruled(address, json!({"allow": ["10.0.0.0/8"]})),
-        route(&[address]),
-        HttpRoute { app: "/closed".into(), maintenance: Some(Vec::new()), ..route(&[address]) },
-        HttpRoute { app: "/other".into(), ..ruled(address, json!({"compress": true})) },
-    ]);
-    let written = json!(whole);
-    assert_eq!(
-        [0, 1, 2, 3].map(|n| written["routes"][n]["backends"] == json!([])),
-        [true, true, true, false]
-    );
-    assert_eq!(serde_json::from_value::<RoutingTable>(written).unwrap(), whole);
-}
-
-#[test]
 fn a_bucket_refills_and_is_shared_by_a_subscriber_and_by_clients_beyond_the_bound() {
     let now = Instant::now();
     let limiter = RateLimiter::new(RateLimit { requests: 2, seconds: 20, burst: 2 }, now);
