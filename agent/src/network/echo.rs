@@ -6,7 +6,6 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use base::cold::ColdCollect;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, ipproto};
 use spec::wire::network::{Ipv4Net, NetworkTable, Reachability, SUBNET_PREFIX};
 use transfer::{TransferBody, TransferResult};
@@ -34,7 +33,7 @@ pub(super) fn reachability(
 ) -> io::Result<Vec<Reachability>> {
     let (mut socket, sizes) = (EchoSocket::open()?, [HEADERS_BYTES, links::bridge_mtu()?]);
     let mut open: BTreeSet<_> =
-        machines.iter().flat_map(|machine| sizes.map(|size| (*machine, size))).cold_collect();
+        machines.iter().flat_map(|machine| sizes.map(|size| (*machine, size))).collect();
     let before = table();
     let asked = |machine: &Ipv4Addr| containers_beside(*machine, before.as_ref()).take(CONTAINERS_ASKED);
     open.extend(machines.iter().flat_map(asked).map(|container| (container, HEADERS_BYTES)));

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// An answer matters until it has expired, and for the second that a request may take after that.
 const KEPT: Duration = Duration::from_secs(dns::NETWORK_TTL_SECONDS as u64 + 1);
@@ -23,7 +24,7 @@ impl Default for GivenAddresses {
 
 impl GivenAddresses {
     pub(super) fn note(&self, addresses: &[Ipv4Addr], now: Instant) {
-        let mut given_at = self.given_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut given_at = self.given_at.lock();
         // Expired entries go before the map would grow. It then gets room for as many again, so that this is rare.
         if given_at.len() + addresses.len() > given_at.capacity() {
             given_at.retain(|_, at| now < *at + KEPT);
@@ -35,7 +36,7 @@ impl GivenAddresses {
 
     /// Returns how long ago one of these addresses may last have been given out.
     pub(super) fn age_of(&self, addresses: &[Ipv4Addr], now: Instant) -> Duration {
-        let given_at = self.given_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let given_at = self.given_at.lock();
         let last = addresses.iter().filter_map(|address| given_at.get(address)).max();
         now.saturating_duration_since(*last.unwrap_or(&self.began))
     }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use base::cold::ColdCollect;
 use feed::NetworkRows;
 use spec::wire::network::{Ipv4Net, NetworkTable, machine_address};
 
@@ -56,12 +55,9 @@ impl Interrupted {
         let away = rows.excerpt([])?.away;
         self.0.keys().find(|subnet| !away.contains(subnet))?;
         let table = rows.whole()?;
-        let containers = table.apps.iter().flat_map(|app| &app.backends).cold_collect::<BTreeSet<_>>();
-        let ports = table
-            .services
-            .iter()
-            .flat_map(|service| service.tcp.values().flatten())
-            .cold_collect::<BTreeSet<_>>();
+        let containers = table.apps.iter().flat_map(|app| &app.backends).collect::<BTreeSet<_>>();
+        let ports =
+            table.services.iter().flat_map(|service| service.tcp.values().flatten()).collect::<BTreeSet<_>>();
         let mut stale = BTreeSet::new();
         for (subnet, flows) in self.0.iter_mut().filter(|(subnet, _)| !away.contains(subnet)) {
             let gone = flows.backends.extract_if(.., |_, backend| {

@@ -3,16 +3,17 @@
 //!
 //! `supervisor` follows the leader's tables. `kernel` applies one, with the `rules` for it, and by way of `links` and `netfilter`.
 //! `names` answers DNS from it, and `resets` ends connections to lost or `interrupted` machines. `echo` tests the tunnels, for
-//! `network check`, `tunnel_watch` and `silence`, and `routes` finds what diverts their traffic.
+//! `network check`, `tunnel_watch` and `silence`, and `routes` finds what diverts their traffic. `firewall` has a table of its own,
+//! also without the cluster network.
 
 mod echo;
+pub(crate) mod firewall;
 mod given_addresses;
 mod interrupted;
 mod kernel;
 mod links;
 mod names;
 mod netfilter;
-mod netlink;
 mod resets;
 mod routes;
 mod rules;
@@ -30,7 +31,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dns::NetworkNames;
-use feed::{NetworkRow, Replica};
+use feed::{FirewallRow, NetworkRow, Replica};
 use rustix::process::geteuid;
 use spec::wire::network::NetworkTable;
 use spec::wire::{AgentMessage, RoutesPart};
@@ -47,6 +48,7 @@ use crate::options::{AgentOptions, NetworkChoice};
 use crate::runtimes::docker::own_address;
 use crate::runtimes::process::leave_service;
 use crate::task::{CLUSTER_BRIDGE as BRIDGE, Runtime};
+use firewall::Firewall;
 use kernel::KernelNetwork;
 use names::TableNames;
 use supervisor::{NetworkDuty, NetworkInput, NetworkSupervisor};
@@ -147,6 +149,8 @@ fn private_key(data_dir: &Path) -> io::Result<PrivateKey> {
 pub(crate) struct NetworkHandle {
     input: watch::Sender<NetworkInput>,
     replica: Replica<NetworkRow>,
+    pub(crate) firewall: Arc<Firewall>,
+    firewall_replica: Replica<FirewallRow>,
     names: Arc<TableNames>,
     problem: watch::Receiver<Option<String>>,
     /// What this machine does not reach, although it is set up.
@@ -163,21 +167,25 @@ impl NetworkHandle {
         options: &AgentOptions,
         docker: Option<Arc<dyn Runtime>>,
         bridge: Option<IpAddr>,
+        data_dir_id: uuid::Uuid,
     ) -> Option<Self> {
         let (supervisor, claim) = supervisor(options, options.network?);
         let (input, inputs) =
             watch::channel(NetworkInput { docker, engine_bridge: bridge, ..NetworkInput::default() });
         let (names, problem) = (supervisor.names.clone(), supervisor.problem.subscribe());
+        let firewall = Firewall::open(options, data_dir_id);
         let (found, unreached) = watch::channel(None);
         let watching = AbortOnDropHandle::new(system::tasks::spawn(tunnel_watch::run(
             supervisor.working.subscribe(),
             found,
         )));
         let pinging = system::tasks::spawn(silence::run(supervisor.working.subscribe(), input.clone()));
-        let running = AbortOnDropHandle::new(system::tasks::spawn(supervisor.run(inputs)));
+        let running = AbortOnDropHandle::new(system::tasks::spawn(supervisor.run(inputs, firewall.clone())));
         Some(Self {
             input,
             replica: Replica::default(),
+            firewall,
+            firewall_replica: Replica::default(),
             names,
             problem,
             unreached,
@@ -209,7 +217,7 @@ impl NetworkHandle {
 
     /// Sets the channel of a new session, or none at the end of one.
     pub(crate) fn set_leader(&mut self, leader: Option<mpsc::Sender<AgentMessage>>) {
-        self.replica = Replica::default();
+        (self.replica, self.firewall_replica) = Default::default();
         self.input.send_modify(|input| input.leader = leader);
     }
 
@@ -218,6 +226,14 @@ impl NetworkHandle {
         if docker.is_some() && self.input.borrow().docker.is_none() {
             self.input.send_modify(|input| (input.docker, input.engine_bridge) = (docker, bridge));
         }
+    }
+
+    /// Passes a part of the firewall's table on. After an error the last table stays in effect.
+    pub(crate) fn on_firewall_part(&mut self, part: &RoutesPart) -> io::Result<()> {
+        if let Some(rows) = self.firewall_replica.receive(part)? {
+            self.firewall.set_table(rows.whole());
+        }
+        Ok(())
     }
 
     /// After an error the last table stays in effect, and on disk.

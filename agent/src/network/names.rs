@@ -3,12 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use base::cold::ColdCollect;
 use dns::{NetworkName, NetworkNames};
 use feed::{NetworkRow, NetworkRows};
+use parking_lot::RwLock;
 use spec::app::cluster_network::SERVICE_DOMAIN;
 use spec::policy::ALL;
 use spec::wire::network::{AppAddress, NetworkContainer, NetworkTable};
@@ -47,9 +46,9 @@ impl TableNames {
         if before.changes(now).any(NetworkRow::defines_names) {
             return self.set(now.whole());
         }
-        let changed: BTreeSet<_> = before.changes(now).filter_map(NetworkRow::address).cold_collect();
+        let changed: BTreeSet<_> = before.changes(now).filter_map(NetworkRow::address).collect();
         if let Some(mut table) = now.excerpt(changed.iter().map(|address| (*address).into()))
-            && let Some(index) = &mut *self.index.write().unwrap_or_else(PoisonError::into_inner)
+            && let Some(index) = &mut *self.index.write()
         {
             changed
                 .iter()
@@ -64,7 +63,7 @@ impl TableNames {
 
     pub(crate) fn set(&self, table: Option<NetworkTable>) {
         let index = table.map(NameIndex::new);
-        *self.index.write().unwrap_or_else(PoisonError::into_inner) = index;
+        *self.index.write() = index;
     }
 }
 
@@ -201,7 +200,7 @@ impl NameIndex {
 
 impl NetworkNames for TableNames {
     fn find(&self, name: &str, client: IpAddr) -> NetworkName {
-        let Some(index) = &*self.index.read().unwrap_or_else(PoisonError::into_inner) else {
+        let Some(index) = &*self.index.read() else {
             return NetworkName::Other;
         };
         if let Some(name) = name.strip_suffix(SERVICE_DOMAIN).and_then(|name| name.strip_suffix('.')) {
@@ -221,7 +220,7 @@ impl NetworkNames for TableNames {
     }
 
     fn has_client(&self, client: IpAddr) -> bool {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let index = self.index.read();
         index.as_ref().is_some_and(|index| index.container(client).is_some())
     }
 }

@@ -5,8 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use rustix::net::netlink::NETFILTER;
-
-use super::netlink::{self, NESTED, attribute, find};
+use system::netlink::{self, NESTED, attribute, find};
 
 /// Kinds of messages: the subsystem, and the request in it.
 const GET_FLOWS: u16 = 1 << 8 | 1;
@@ -25,8 +24,14 @@ const BY_PROTOCOL: u32 = 1 << 3;
 
 /// Returns the number of rules in an IPv4 table; 0 if there is none.
 pub(super) fn count_rules(table: &str) -> io::Result<usize> {
-    let (mut count, name) = (0, attribute(RULE_TABLE, format!("{table}\0").as_bytes()));
-    request(GET_RULES, libc::NLM_F_DUMP, &name, |_| count += 1)?;
+    count_rules_in(libc::AF_INET as u8, table)
+}
+
+/// The same for a table of any family.
+pub(super) fn count_rules_in(family: u8, table: &str) -> io::Result<usize> {
+    let body = [vec![family, 0, 0, 0], attribute(RULE_TABLE, format!("{table}\0").as_bytes())].concat();
+    let mut count = 0;
+    netlink::request(Some(NETFILTER), GET_RULES, libc::NLM_F_DUMP, &body, |_| count += 1)?;
     Ok(count)
 }
 

@@ -12,9 +12,10 @@ use std::sync::Arc;
 use rustix::net::netlink::SOCK_DIAG;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use spec::wire::network::NetworkTable;
+use system::netlink;
 use tracing::{info, warn};
 
-use super::{netfilter, netlink, on_own_thread};
+use super::{netfilter, on_own_thread};
 use crate::task::Runtime;
 
 const LIST_SOCKETS: u16 = 20;

@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, UdpSocket};
 
 use rustix::net::netdevice::name_to_index;
 use spec::wire::network::{Ipv4Net, NetworkTable, machine_address};
+use system::netlink::{self, find};
 
-use super::netlink::{self, find};
 use super::{BRIDGE, TUNNEL};
 use crate::host::programs::run;
 

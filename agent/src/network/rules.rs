@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use base::cold::ColdCollect;
 use feed::{NetworkRow, NetworkRows};
 use routes::{ListenAddress, ListenerKind};
 use spec::policy::ALL;
@@ -23,7 +22,7 @@ pub(super) const TABLE: &str = "gantry";
 /// Deletes the table, whether or not it exists.
 pub(super) const DELETION: &str = "table ip gantry\ndelete table ip gantry\n";
 /// The bridges of Docker's and Podman's own networks.
-const ENGINE_BRIDGES: &str = r#""docker0", "br-*", "podman*", "cni-podman*""#;
+pub(super) const ENGINE_BRIDGES: &str = r#""docker0", "br-*", "podman*", "cni-podman*""#;
 /// Chains and sets that may be added before the table is written anew, which drops the unused ones.
 const ADDED_PARTS_MAX: usize = 500;
 
@@ -77,7 +76,7 @@ impl RuleInputs {
     /// written anew. `installed` are the rules of the last transaction.
     pub(super) fn changed_rules(&self, earlier: &Self, installed: Ruleset) -> Option<[Ruleset; 2]> {
         let changed = earlier.rows.changes(&self.rows).filter_map(NetworkRow::address);
-        let mut ranges: BTreeSet<Ipv4Net> = changed.map(Into::into).chain([self.subnet]).cold_collect();
+        let mut ranges: BTreeSet<Ipv4Net> = changed.map(Into::into).chain([self.subnet]).collect();
         if earlier.silent != self.silent
             || !self.silent.is_empty()
                 && earlier.rows.excerpt([])?.machines != self.rows.excerpt([])?.machines
@@ -247,7 +246,7 @@ impl Ruleset {
         for (address, container) in table.containers.range(subnet.network()..=subnet.broadcast()) {
             self.put("hairpins", format!("{address} . {address}"), String::new());
             let groups: BTreeSet<&str> =
-                container.reachable_from.iter().chain([&container.group]).map(String::as_str).cold_collect();
+                container.reachable_from.iter().chain([&container.group]).map(String::as_str).collect();
             if container.is_internal {
                 self.put("internal", address.to_string(), String::new());
             }

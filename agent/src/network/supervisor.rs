@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
 use wireguard::TunnelBackend;
 
+use super::firewall::Firewall;
 use super::kernel::{KernelNetwork, KernelState};
 use super::names::TableNames;
 use super::routes::ForeignRoutes;
@@ -89,7 +90,7 @@ impl NetworkOutcome {
 
 impl NetworkSupervisor {
     /// Begins with the table of the last run, so that the network is back after a boot before a leader is found.
-    pub(super) async fn run(mut self, mut inputs: watch::Receiver<NetworkInput>) {
+    pub(super) async fn run(mut self, mut inputs: watch::Receiver<NetworkInput>, firewall: Arc<Firewall>) {
         let mut rows = NetworkRows::of(saved_table(&self.data_dir));
         self.names.set(rows.whole());
         // The table whose interfaces and rules may exist. Like `table` below, it has no containers, apps and services.
@@ -118,6 +119,12 @@ impl NetworkSupervisor {
             if checks_all {
                 routes = spawn_blocking(ForeignRoutes::read).await.unwrap_or_default();
                 next_check = Instant::now() + CHECK_INTERVAL;
+            }
+            // Where the pool overlaps a route, its addresses are those of another network.
+            let overlaps = table.as_ref().is_some_and(|table| table.settings.overlap(&routes.main).is_some());
+            if firewall.set_network(if overlaps { NetworkRows::default() } else { rows.clone() }) {
+                let firewall = firewall.clone();
+                let _reported_as_problem = spawn_blocking(move || firewall.install()).await;
             }
             let outcome = match &table {
                 Some(table) => self.set_up(&rows, table, &input, &routes.main, checks_all).await,
