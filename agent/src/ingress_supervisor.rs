@@ -205,7 +205,7 @@ impl IngressSupervisor {
             Ok(status) => (status, self.failed_start.as_ref().map(|(_, error)| error.clone())),
             Err(error) => (IngressStatus::default(), Some(error.to_string())),
         };
-        let IngressStatus { listeners, mut problems, draining, ejected, .. } = status;
+        let IngressStatus { listeners, mut problems, draining, ejected, backend_errors, .. } = status;
         problems.extend(error.map(|error| IngressProblem::Process { error }));
         IngressReport {
             version: input.version,
@@ -214,6 +214,7 @@ impl IngressSupervisor {
             problems,
             draining,
             ejected,
+            backend_errors,
             ..Default::default()
         }
     }

@@ -13,7 +13,6 @@ mod connection;
 pub mod core;
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod held_level;
 pub mod host;
 pub mod ingress_supervisor;
 pub mod launch;

@@ -8,18 +8,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use base::cold::ColdSort;
 use dns::ForwardSettings;
 use identity::{JoinToken, TlsMode};
 use ingress::IngressOptions;
 use spec::app::devices::{Device, check_devices, is_node};
+pub use spec::wire::TRANSFER_PORT;
 use spec::wire::check_attributes;
 use system::disk_space::DISK_HEADROOM;
 
 /// Host ports that placement may use by default, the same range as in Mesos.
 pub const DEFAULT_PORTS: (u16, u16) = (31_000, 32_000);
-/// The default of `--transfer-port`. A Mesos agent on the same machine has 5051.
-pub const TRANSFER_PORT: u16 = 5052;
 
 /// The options of an agent.
 #[derive(Clone, Debug)]
@@ -308,7 +306,7 @@ pub fn parse_ports(text: &str) -> Result<Vec<(u16, u16)>, OptionError> {
 
 /// Returns inclusive ranges sorted; overlapping and adjacent ones are merged.
 pub(crate) fn join_ranges(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
-    ranges.cold_sort();
+    ranges.sort();
     let mut joined: Vec<(u16, u16)> = Vec::new();
     for (first, last) in ranges {
         match joined.last_mut() {
@@ -332,7 +330,7 @@ pub struct ShimCommand {
 
 impl ShimCommand {
     /// The subcommand `shim` of the running program, which also works if its file has been replaced.
-    pub fn of_this_program() -> Self {
+    pub(crate) fn of_this_program() -> Self {
         Self { program: "/proc/self/exe".into(), args: vec!["shim".into()], env: Vec::new() }
     }
 }

@@ -1,17 +1,22 @@
 //! The agent's part of the cluster's store. One directory has the trees that the agent holds for the cluster, and those that its
 //! tasks have needed.
+//!
+//! On an agent a block is a file, a frame in a pack of small blocks, or a part of an unpacked copy that tasks mount
+//! (`block_files.rs`). Such a copy replaces its blocks, and turns back into them when no sandbox links to it (`store/copies.rs`).
+//! Launches reuse earlier checks.
 
 pub(crate) mod saved;
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use base::ids::{AgentId, TreeId, TreeKey};
 use base::limits::MANIFEST_BYTES_MAX;
 use blobs::{BlockRef, BlockStore, LocalTree};
+use parking_lot::Mutex;
 use spec::limits::FETCH_SILENCE_SECONDS_MAX;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
@@ -63,9 +68,7 @@ impl TreeCache {
     /// Returns the trees in a data directory. The share `headroom` of its disk is to stay free.
     pub(crate) fn new(data_dir: &Path, headroom: f64, leader: LeaderClient) -> Self {
         Self {
-            store: Arc::new(
-                BlockStore::new(data_dir.join("store"), headroom).compact(crate::held_level::since_0_5()),
-            ),
+            store: Arc::new(BlockStore::new(data_dir.join("store"), headroom)),
             leader,
             fetching: Arc::default(),
         }
@@ -161,7 +164,7 @@ impl TreeCache {
 
     async fn lock(&self, tree: TreeId) -> OwnedMutexGuard<()> {
         let lock = {
-            let mut fetching = self.fetching.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut fetching = self.fetching.lock();
             fetching.retain(|_, lock| lock.strong_count() > 0);
             let lock = fetching.get(&tree).and_then(Weak::upgrade).unwrap_or_default();
             fetching.insert(tree, Arc::downgrade(&lock));

@@ -142,6 +142,7 @@ fn bare_info(location: &Location) -> AgentInfo {
         key: None,
         devices: Vec::new(),
         architectures: Vec::new(),
+        recorded_protocol: 0,
         outside: Default::default(),
     }
 }

@@ -31,7 +31,7 @@ impl AgentLoop {
     /// Measures all sandboxes with a limit, if the last measurement was long enough ago.
     pub(super) fn check_disk_limits(&self) {
         let next = self.next_disk_check.clone();
-        let is_due = next.try_lock().is_ok_and(|next| next.is_none_or(|next| next <= Instant::now()));
+        let is_due = next.try_lock().is_some_and(|next| next.is_none_or(|next| next <= Instant::now()));
         if !is_due || !self.options.disk_limits {
             return;
         }
@@ -43,7 +43,7 @@ impl AgentLoop {
         let (events, pause) = (self.operations.events(), self.maintenance_timer.period() * PAUSE_INTERVALS);
         // A measurement that a hung disk holds up must not be waited for when the agent ends.
         let measuring = std::thread::Builder::new().name("disk-limits".to_owned()).spawn(move || {
-            let Ok(mut next) = next.try_lock() else { return };
+            let Some(mut next) = next.try_lock() else { return };
             let began = Instant::now();
             for (task, limit_mib) in limited {
                 let sandbox = disk.sandboxes().path(&task);

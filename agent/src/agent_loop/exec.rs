@@ -1,10 +1,11 @@
 //! Runs commands of clients in tasks. The command is killed when the client or the leader disconnects, because
 //! its task stream is dropped then.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use spec::task::volumes::VolumeKey;
 use spec::wire::OpenExec;
 use spec::wire::exec::{ExecMessage, ExecResult};
@@ -107,12 +108,12 @@ struct IdleTimer(Mutex<Instant>);
 
 impl IdleTimer {
     fn restart(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.0.lock() = Instant::now();
     }
 
     async fn expired(&self) {
         loop {
-            let since = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let since = *self.0.lock();
             let end = since + Duration::from_secs(EXEC_IDLE_SECONDS_MAX);
             if end <= Instant::now() {
                 return;

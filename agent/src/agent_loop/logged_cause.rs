@@ -58,7 +58,7 @@ fn refused_call(lines: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    /// Returns the cause of the end of a task with these last lines. Masters of 0.3 read the same from the message.
+    /// Returns the cause of the end of a task with these last lines.
     fn fault(lines: &str, reserved: &[(u16, u16)]) -> Option<TaskFault> {
         let (fault, message) = find("Command exited with status 1", lines, reserved)?;
         assert_eq!(spec::task::agent_text::task_fault(&message), Some(fault));

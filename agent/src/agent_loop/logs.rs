@@ -193,6 +193,7 @@ pub(super) fn stream_error(error: &RuntimeError) -> StreamError {
         RuntimeError::Unavailable(_) | RuntimeError::Unconfirmed(_) => StreamError::Unavailable(reason),
         RuntimeError::Unsupported(_) => StreamError::Unsupported(reason),
         RuntimeError::Failed(_)
+        | RuntimeError::HookFailed(_)
         | RuntimeError::Pull { .. }
         | RuntimeError::PortTaken(_)
         | RuntimeError::NoSpace { .. }
@@ -244,7 +245,6 @@ async fn message_with_cause(
         if let Some((fault, message)) = logged_cause::find(message, &lines, &reserved) {
             return Some((Some(fault), message));
         }
-        // Masters of 0.4 cannot read a report with a fault that they do not know.
         if let Some(message) = logged_cause::with_format_error(message, &lines) {
             return Some((None, message));
         }

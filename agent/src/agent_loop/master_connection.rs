@@ -4,7 +4,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use base::time::Timestamp;
@@ -12,10 +12,11 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{Sink, SinkExt, StreamExt};
 use identity::NodeStream;
+use parking_lot::{Mutex, MutexGuard};
 use spec::app::JsonApp;
 use spec::wire::{
     AgentMessage, FRAME_BYTES_MAX, Hello, LEADER_HEARTBEAT_MILLIS, MAGIC, MasterMessage,
-    SESSION_TIMEOUT_MILLIS, VERSION,
+    SESSION_TIMEOUT_MILLIS,
 };
 use system::clock;
 use tokio::sync::mpsc::{self, OwnedPermit};
@@ -199,7 +200,7 @@ pub(super) async fn find_leader_at(
     loop {
         let frame = timeout(limit, frames.next()).await.map_err(|_| MasterConnectionError::Silent(limit))?;
         let frame = frame.transpose()?.ok_or(MasterConnectionError::Closed)?;
-        match MasterMessage::<&[u8]>::decode(&frame, VERSION)? {
+        match MasterMessage::<&[u8]>::decode(&frame)? {
             MasterMessage::NotLeader { leader, term } => return Ok((leader, term)),
             MasterMessage::Heartbeat => {}
             _ => return Err(MasterConnectionError::Closed),
@@ -285,7 +286,7 @@ async fn run_connection(
 }
 
 fn lock(heartbeat: &Mutex<Heartbeat>) -> MutexGuard<'_, Heartbeat> {
-    heartbeat.lock().unwrap_or_else(PoisonError::into_inner)
+    heartbeat.lock()
 }
 
 /// Passes the messages of the master on. Sets `is_open` when the master accepts the agent.
@@ -319,7 +320,7 @@ pub(crate) fn decode(
     frame: &[u8],
     definitions: &DefinitionCache,
 ) -> Result<MasterMessage, MasterConnectionError> {
-    let message = MasterMessage::<&[u8]>::decode(frame, VERSION)?;
+    let message = MasterMessage::<&[u8]>::decode(frame)?;
     Ok(message.try_map_apps(|json| definitions.get_or_parse(json).map(JsonApp))?)
 }
 
@@ -361,7 +362,7 @@ async fn send<const COUNT: usize>(
 ) -> Result<(), MasterConnectionError> {
     let sending = async {
         for message in messages.into_iter().flatten() {
-            sink.feed(Bytes::from(message.encode(VERSION)?)).await?;
+            sink.feed(Bytes::from(message.encode()?)).await?;
         }
         Ok(sink.flush().await?)
     };
@@ -434,6 +435,15 @@ impl AgentLoop {
                 {
                     return self.leader.on_disconnected(format!("unreadable network table: {error}"), now);
                 }
+            }
+            ConnectionEvent::Message(MasterMessage::Firewall(part)) => {
+                if let Some(network) = self.network.as_mut().filter(|network| network.has_leader())
+                    && let Err(error) = network.on_firewall_part(&part)
+                {
+                    return self.leader.on_disconnected(format!("unreadable firewall table: {error}"), now);
+                }
+                self.update_firewall();
+                self.review_firewall();
             }
             ConnectionEvent::Message(MasterMessage::CloseStream { stream }) => {
                 drop(self.task_streams.remove(&stream));

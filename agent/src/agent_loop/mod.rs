@@ -6,26 +6,36 @@ mod checkpoints;
 mod copied_directory;
 mod disk_limits;
 mod effects;
+mod ending;
 mod exec;
 mod forward;
+mod guarded_tasks;
 mod hollow_agents;
 mod hollow_tables;
+mod launch_spec;
+mod launching;
+mod log_rotation;
 mod logged_cause;
 mod logs;
+mod machine_checks;
 pub(crate) mod master_connection;
 mod memory_watch;
+mod open_streams;
 mod operations;
 mod paused_containers;
 mod pre_pulls;
+mod recovery;
 mod remove_tasks;
 mod runtime_registry;
 mod sandbox_collector;
 mod stop_cause;
+mod task_checks;
 mod task_streams;
 mod task_trees;
 mod task_writes;
 mod timer;
 mod total_use;
+mod usage_reports;
 mod volume_users;
 
 use std::collections::{BTreeSet, HashMap};
@@ -33,16 +43,17 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use base::ids::{AgentId, TaskId};
 use base::time::Timestamp;
+use parking_lot::Mutex;
 use spec::app::devices::{Device, GPU, is_node};
 use spec::primitives::resources::Resources;
 use spec::task::runtime::RuntimeKind;
-use spec::wire::{AgentInfo, AgentMessage, CopyPurpose, MachineConditions, Usage};
+use spec::wire::{AgentInfo, AgentMessage, CopyPurpose};
 use system::clock::{self, JumpDetector};
 use system::open_files;
 use tokio::sync::mpsc::{self, OwnedPermit};
@@ -52,8 +63,9 @@ use tracing::{debug, info, warn};
 
 pub use hollow_agents::run_many;
 pub use remove_tasks::{Afterwards, remove_everything};
-pub use runtime_registry::RuntimeRegistry;
+pub(crate) use runtime_registry::RuntimeRegistry;
 
+use self::log_rotation::LogRotation;
 use crate::agent_loop::timer::WakeupTimer;
 use crate::connection::leader_client::LeaderClient;
 use crate::connection::peers::Peers;
@@ -67,16 +79,15 @@ use crate::host::{architecture, devices, machine};
 use crate::ingress_supervisor::{self, IngressHandle};
 use crate::log_archiver::LogArchiver;
 use crate::monitoring::metrics;
-use crate::monitoring::usage::{MachineMeter, SentUsage, of_whole_tasks};
+use crate::monitoring::usage::MachineMeter;
 use crate::monitoring::usage_history::UsageHistory;
 use crate::network::{self, NetworkHandle};
 use crate::options::{AgentOptions, DEFAULT_PORTS, IngressChoice, ResolverChoice, RuntimeChoice};
 use crate::resolver::{self, PortAccess, TaskResolver};
 use crate::runtimes::process::proc;
-use crate::sandbox::log::{SeenLogs, rotate, rotate_large};
+use crate::sandbox::log::{rotate, rotate_large};
 use crate::standby::StandbyProcess;
 use crate::storage::data_dir::{DataDir, DiskError, read_leader_contact};
-use crate::task::Runtime;
 use crate::trees::TreeCache;
 use hollow_agents::ProcessContext;
 use master_connection::{ConnectionEvent, MasterConnection, on_shared_grid};
@@ -84,8 +95,6 @@ use operations::{AgentEvent, Operations};
 use sandbox_collector::SandboxChange;
 use task_streams::TaskStream;
 
-/// Interval at which an unavailable runtime is tried again.
-const RUNTIME_PAUSE: Duration = Duration::from_secs(5);
 /// How long an agent waits for the lock of its data directory.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 /// Longest time between two rounds of maintenance. A shorter `usage_interval` applies to them as well.
@@ -95,7 +104,6 @@ const MAINTENANCE_INTERVAL_MAX: Duration = Duration::from_secs(5);
 const LOG_SIZE_INTERVAL: Duration = Duration::from_millis(100);
 /// A due report is sent after at most this many events, even if more events are waiting.
 const EVENTS_PER_REPORT: usize = 256;
-
 /// The condition of a machine whose processes have no limits.
 const NO_LIMITS: &str = "commands without a container run without CPU and memory limits, because the agent cannot create \
                          control groups: run it as root, where it can write to /sys/fs/cgroup";
@@ -212,6 +220,7 @@ async fn run_with(
     shared: Arc<ProcessContext>,
     shutdown: CancellationToken,
 ) -> Result<(), AgentError> {
+    let data_dir_id = identity.data_dir_id;
     let ended = {
         let (mut agent, events) =
             AgentLoop::start(options.clone(), disk.clone(), identity, registry.clone(), shared, shutdown)
@@ -224,29 +233,17 @@ async fn run_with(
     };
     if options.kill_tasks_on_exit {
         ingress_supervisor::stop(disk.root()).await;
-        remove_tasks::remove_all_tasks(&registry, &disk, Afterwards::Kept).await;
+        if remove_tasks::remove_all_tasks(&registry, &disk, Afterwards::Kept).await {
+            network::firewall::remove(disk.root(), data_dir_id);
+        }
         network::remove(&options, registry.get(RuntimeKind::Docker)).await;
     }
     ended
 }
 
-/// Rotates the logs of all process tasks once. It gets what the one before it has seen of the logs.
-type LogRotation = Box<dyn FnOnce(&mut HashMap<TaskId, SeenLogs>) + Send>;
-
-/// Starts the thread that runs rotations one after the other, until the sender is dropped.
-fn start_log_rotator() -> io::Result<SyncSender<LogRotation>> {
-    let (sender, rotations) = sync_channel::<LogRotation>(1);
-    let run = move || {
-        let mut seen = HashMap::new();
-        rotations.into_iter().for_each(|rotation| rotation(&mut seen));
-    };
-    std::thread::Builder::new().name("logs".to_owned()).spawn(run)?;
-    Ok(sender)
-}
-
 /// One running agent: its core, its runtimes and its connection to the leader.
 struct AgentLoop {
-    files_review: Arc<std::sync::Mutex<task_writes::FilesReview>>,
+    files_review: Arc<Mutex<task_writes::FilesReview>>,
     options: AgentOptions,
     disk: Arc<DataDir>,
     registry: RuntimeRegistry,
@@ -358,7 +355,14 @@ impl AgentLoop {
                 .await;
         resolver.addresses.search = options.search_domains.clone();
         let network = (!hollow)
-            .then(|| NetworkHandle::start(&options, registry.get(RuntimeKind::Docker), bridge))
+            .then(|| {
+                NetworkHandle::start(
+                    &options,
+                    registry.get(RuntimeKind::Docker),
+                    bridge,
+                    identity.data_dir_id,
+                )
+            })
             .flatten();
         network.iter().for_each(|network| resolver.set_network_names(network.names()));
         if let Some(address) = options.metrics {
@@ -565,100 +569,11 @@ impl AgentLoop {
         });
     }
 
-    /// Calls `rotate` for the sandbox of each process task. Docker bounds the logs of its containers itself.
-    fn rotate_logs(&mut self, rotate: fn(&Path, &mut SeenLogs) -> io::Result<()>) {
-        if self.registry.get(RuntimeKind::Process).is_none() {
-            return;
-        }
-        let processes = self.core.running().filter(|(_, kind)| *kind == RuntimeKind::Process);
-        let tasks: Vec<TaskId> = processes.map(|(task, _)| task.clone()).collect();
-        // The logs of the last task are looked at once more after its end.
-        let had_processes = std::mem::replace(&mut self.had_processes, !tasks.is_empty());
-        if tasks.is_empty() && !had_processes {
-            return;
-        }
-        let disk = self.disk.clone();
-        let archiver = self.archiver.clone();
-        let rotation = move |seen: &mut HashMap<TaskId, SeenLogs>| {
-            let mut before = std::mem::take(seen);
-            for task in tasks {
-                let sandbox = disk.sandboxes().path(&task);
-                let mut logs = before.remove(&task).unwrap_or_default();
-                let earlier = logs.clone();
-                if let Err(error) = rotate(&sandbox, &mut logs) {
-                    debug!(sandbox = %sandbox.display(), %error, "log rotation failed");
-                }
-                archiver.iter().filter(|_| logs != earlier).for_each(|archiver| archiver.on_output(&task));
-                seen.insert(task, logs);
-            }
-            // These tasks have ended, and may have written both logs since the last look.
-            for (task, mut logs) in before {
-                logs.look(&disk.sandboxes().path(&task));
-            }
-        };
-        if self.log_rotator.is_none() {
-            self.log_rotator = start_log_rotator()
-                .inspect_err(|error| debug!(%error, "logs are not rotated: no thread can be started"))
-                .ok();
-        }
-        // With a slow disk one rotation runs and one waits. This one is left out then, since the next one comes soon.
-        let sent = self.log_rotator.as_ref().map(|rotator| rotator.try_send(Box::new(rotation)));
-        if matches!(sent, Some(Err(TrySendError::Disconnected(_)))) {
-            // A rotation has panicked. The next one gets another thread.
-            self.log_rotator = None;
-        }
-    }
-
-    /// Checks in a separate task what could keep new tasks away; the result returns as an event.
-    fn check_machine(&mut self) {
-        if self.is_checking {
-            return;
-        }
-        self.is_checking = true;
-        let docker = self.registry.get(RuntimeKind::Docker);
-        let (disk, is_disk_slow) = (self.disk.clone(), self.conditions.is_disk_slow());
-        let events = self.operations.events();
-        self.operations.spawn(async move {
-            let check = operations::check_machine(docker, disk, is_disk_slow, events.clone()).await;
-            let _ = events.send(AgentEvent::MachineChecked(check)).await;
-        });
-    }
-
-    /// Tells the leader what is wrong with this machine, if that has changed. Each check of the machine calls this.
-    fn update_conditions(&mut self, change: impl FnOnce(&mut ConditionMonitor)) {
-        let before = self.conditions.conditions();
-        change(&mut self.conditions);
-        let now = self.conditions.conditions();
-        for (before, now) in [
-            (before.docker, &now.docker),
-            (before.disk, &now.disk),
-            (before.memory, &now.memory),
-            (before.processes, &now.processes),
-        ] {
-            match (before, now) {
-                (None, Some(reason)) => warn!(reason, "no new tasks on this machine"),
-                (Some(reason), None) => info!(reason, "machine condition ended"),
-                _ => {}
-            }
-        }
-        if let Some(reason) = now.disk.as_ref().filter(|_| now.is_disk_silent && !before.is_disk_silent) {
-            warn!(reason, "tasks can neither start nor end on this machine");
-        }
-        let engine = self.registry.get(RuntimeKind::Docker).map(|it| it.conditions()).unwrap_or_default();
-        let has_commands = self.core.running().any(|(_, kind)| kind == RuntimeKind::Process);
-        let dns = self.resolver.condition(engine.dns, has_commands);
-        let lacks_limits = self.registry.all().any(|runtime| !runtime.has_limits());
-        let limits = engine.limits.or_else(|| lacks_limits.then(|| NO_LIMITS.to_owned()));
-        let network = self.network.as_ref().and_then(NetworkHandle::problem);
-        let docker = engine.docker.or(now.docker);
-        let logs = self.archiver.as_ref().and_then(|archiver| archiver.problem());
-        self.leader.set_conditions(MachineConditions { logs, docker, dns, limits, network, ..now });
-    }
-
     /// Rotates logs, checks disk limits and the machine, and deletes an unused image.
     fn maintain(&mut self) {
         self.rotate_logs(|sandbox, _| rotate(sandbox));
         self.check_disk_limits();
+        self.review_firewall();
         self.review_task_files();
         self.delete_unused_image();
         self.check_machine();
@@ -670,70 +585,17 @@ impl AgentLoop {
     fn save_contact(&mut self) {
         let last = self.contact.last().filter(|_| self.core.has_tasks_to_stop());
         let (disk, saved) = (self.disk.clone(), self.saved_contact.clone());
-        if saved.try_lock().is_ok_and(|saved| *saved == last) {
+        if saved.try_lock().is_some_and(|saved| *saved == last) {
             return;
         }
         self.operations.write(operations::DISK_WAIT, move || {
             // With a slow disk, only one blocking thread is occupied at a time.
-            let Ok(mut saved) = saved.try_lock() else { return };
+            let Some(mut saved) = saved.try_lock() else { return };
             match disk.save_leader_contact(last) {
                 Ok(()) => *saved = last,
                 Err(error) => debug!(%error, "the time of the last contact with a leader was not saved"),
             }
         });
-    }
-
-    /// Measures CPU and memory use in a separate task; the result returns as an event. That of simulated tasks is sent at
-    /// once.
-    fn measure_usage(&mut self) {
-        if !self.leader.is_open() {
-            return;
-        }
-        if let Some(hollow) = self.registry.get(RuntimeKind::Hollow) {
-            let task_changes = self.task_changes;
-            return self.try_send_usage(|sent, core| {
-                let of_part = |part: &TaskId| Some((part.clone(), hollow.constant_usage(part)?));
-                let of_parts =
-                    |task: &TaskId| of_whole_tasks(core.containers_of(task).filter_map(of_part).collect());
-                let measure =
-                    |task: &TaskId| hollow.constant_usage(task).or_else(|| Some(of_parts(task).pop()?.1));
-                sent.simulated_message(clock::now(), task_changes, core.running_wholes(), measure)
-            });
-        }
-        let runtimes = self.measured_tasks();
-        let (at, meter, events) = (clock::now(), self.meter.clone(), self.operations.events());
-        self.operations.spawn(async move {
-            let (mut usage, mut memory_kills) = (Usage { at, ..Usage::default() }, Vec::new());
-            for (runtime, tasks) in runtimes {
-                usage.tasks.extend(runtime.usage(&tasks).await);
-                memory_kills.extend(runtime.memory_kills(&tasks).await);
-            }
-            if !memory_kills.is_empty() {
-                let _ = events.send(AgentEvent::MemoryKills(memory_kills)).await;
-            }
-            usage.machine = meter.lock().unwrap_or_else(PoisonError::into_inner).measure();
-            let _ = events.send(AgentEvent::Measured(usage)).await;
-        });
-    }
-
-    /// Returns the running tasks that can be measured, by runtime.
-    fn measured_tasks(&self) -> Vec<(Arc<dyn Runtime>, Vec<TaskId>)> {
-        let mut running: HashMap<RuntimeKind, Vec<TaskId>> = HashMap::new();
-        // A Docker Engine that does not answer would keep the measurement waiting.
-        let is_measured = |kind| kind != RuntimeKind::Docker || !self.conditions.is_docker_silent();
-        for (task, kind) in self.core.running().filter(|(_, kind)| is_measured(*kind)) {
-            running.entry(kind).or_default().push(task.clone());
-        }
-        running.into_iter().filter_map(|(kind, tasks)| Some((self.registry.get(kind)?, tasks))).collect()
-    }
-
-    /// Sends usage only if the channel has room; otherwise the next measurement replaces this one.
-    fn try_send_usage(&mut self, message: impl FnOnce(&mut SentUsage, &Core) -> AgentMessage) {
-        if let Some(permit) = self.try_reserve()
-            && let Some(sent_usage) = self.leader.sent_usage()
-        {
-            permit.send(message(sent_usage, &self.core));
-        }
     }
 
     /// The agent id that tasks get in their environment. Tasks are only launched after registration has
@@ -781,6 +643,7 @@ fn agent_info(options: &AgentOptions, registry: &RuntimeRegistry, gpus: &[Device
     Ok(AgentInfo {
         key: None,
         architectures: architecture::of_machine(),
+        recorded_protocol: 0,
         outside: crate::host::outside::access(options),
         hostname: options.hostname.clone().unwrap_or_else(|| options.ip.to_string()),
         ip: options.ip,

@@ -7,7 +7,8 @@ use base::time::Timestamp;
 use spec::task::runtime::RuntimeKind;
 
 use super::AgentLoop;
-use super::operations::{AgentEvent, ask_docker};
+use super::machine_checks::ask_docker;
+use super::operations::AgentEvent;
 use crate::core::Effect;
 
 impl AgentLoop {

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::sandbox_collector::{SandboxChange, with_room};
 use super::task_trees::fetch_image;
-use super::{AgentLoop, logs, operations};
+use super::{AgentLoop, logs};
 use crate::core::{LaunchRequest, select_runtime};
 use crate::sandbox::FetchRules;
 use crate::storage::data_dir::DataDir;
@@ -104,7 +104,7 @@ impl PrePullLaunch {
             Some(_) => self.pull().await?,
             None => {}
         }
-        let found = operations::ask_docker(self.runtime.find_images(call)).await;
+        let found = super::machine_checks::ask_docker(self.runtime.find_images(call)).await;
         Ok(TransferBody::json(&found.map_err(RuntimeError::Unavailable)?))
     }
 
@@ -124,7 +124,7 @@ impl PrePullLaunch {
             return pulled;
         }
         // A login for the registry may be among the artifacts. They are not fetched for images that need none.
-        operations::fetch_artifacts(&**runtime, launch, disk, rules, *artifact_bytes_max).await?;
+        super::launching::fetch_artifacts(&**runtime, launch, disk, rules, *artifact_bytes_max).await?;
         runtime.fetch(launch, &progress).await
     }
 }

@@ -46,6 +46,7 @@ pub async fn remove_everything(options: AgentOptions, afterwards: Afterwards) ->
     if !remove_all_tasks(&registry, &disk, afterwards).await || has_missing_runtime(&registry, &disk)? {
         return Err(AgentError::TasksLeft(disk.root().to_owned()));
     }
+    network::firewall::remove(disk.root(), identity.data_dir_id);
     network::remove(&options, registry.get(RuntimeKind::Docker)).await;
     let has_data = on_disk(&disk, move |disk| {
         if afterwards != Afterwards::Deleted {

@@ -9,7 +9,7 @@ use spec::task::runtime::RuntimeKind;
 use spec::task::runtime::Runtimes;
 use tracing::{info, warn};
 
-use super::operations::ask_docker;
+use super::machine_checks::ask_docker;
 use crate::options::{AgentOptions, RuntimeChoice};
 use crate::runtimes::docker::{DockerRuntime, own_address, publish_addresses};
 use crate::runtimes::hollow::HollowRuntime;
@@ -21,7 +21,7 @@ const SEEN_BY_SNAPS: [&str; 5] = ["/home", "/root", "/media", "/mnt", "/var/snap
 
 /// The available and the missing runtimes of one agent.
 #[derive(Clone, Debug, Default)]
-pub struct RuntimeRegistry {
+pub(crate) struct RuntimeRegistry {
     present: BTreeMap<RuntimeKind, Arc<dyn Runtime>>,
     missing: BTreeMap<RuntimeKind, String>,
     /// Whether the machine is to have Docker, so that it is only away while it is missing.
@@ -33,7 +33,7 @@ pub struct RuntimeRegistry {
 impl RuntimeRegistry {
     /// Connects to the runtimes that `options` select. `data_dir_id` is the id of the agent's data directory, with which
     /// Docker containers are labelled.
-    pub async fn detect(options: &AgentOptions, data_dir_id: &str, root: &Path) -> Self {
+    pub(crate) async fn detect(options: &AgentOptions, data_dir_id: &str, root: &Path) -> Self {
         let mut registry = Self::default();
         match options.runtime {
             RuntimeChoice::Hollow => {
@@ -56,6 +56,7 @@ impl RuntimeRegistry {
     }
 
     /// A registry with exactly these runtimes.
+    #[cfg(test)]
     pub fn of(runtimes: impl IntoIterator<Item = Arc<dyn Runtime>>) -> Self {
         let mut registry = Self::default();
         registry.set_missing(RuntimeKind::Docker, "not chosen");

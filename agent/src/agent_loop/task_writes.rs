@@ -1,10 +1,11 @@
 //! Looks for changes in the `files` of tasks, and saves anonymous volumes before their containers are removed.
 
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use base::ids::TaskId;
+use parking_lot::Mutex;
 use spec::task::runtime::RuntimeKind;
 use tracing::{debug, warn};
 use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
@@ -29,7 +30,7 @@ impl AgentLoop {
     /// Compares the files of tasks with what they were, and deletes expired copies, if the last review was long enough ago.
     pub(super) fn review_task_files(&self) {
         let shared: Arc<Mutex<FilesReview>> = self.files_review.clone();
-        let Ok(last) = self.files_review.try_lock() else { return };
+        let Some(last) = self.files_review.try_lock() else { return };
         if self.registry.get(RuntimeKind::Docker).is_none() || last.next_at > Some(Instant::now()) {
             return;
         }
@@ -40,7 +41,7 @@ impl AgentLoop {
         let headroom = self.options.gc_disk_headroom;
         // A review that a hung disk holds up must not be waited for when the agent ends.
         let reviewing = std::thread::Builder::new().name("task-files".to_owned()).spawn(move || {
-            let Ok(mut review) = shared.lock() else { return };
+            let mut review = shared.lock();
             let began = Instant::now();
             review.found = disk.volumes().watched_tasks();
             for task in &review.found {

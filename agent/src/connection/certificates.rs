@@ -12,8 +12,8 @@ use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use identity::request::{self, CertificateReply, CertificateRequest};
@@ -23,6 +23,7 @@ use identity::{
     CertificateDer, ClientConfig, Credentials, IssuedCertificate, JoinToken, NodeKey, NodeStream,
     PresentedCertificate, TlsMode, TrustedMasters, key_file,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use system::clock;
 use tokio::net::TcpStream;
@@ -189,13 +190,13 @@ impl MasterDialer {
 
     /// Takes note that a master has closed a session, for [`Self::renew_after_closed_session`].
     pub(crate) fn on_session_closed(&self, master: SocketAddr) {
-        *self.closed_by.lock().unwrap_or_else(PoisonError::into_inner) = Some(master);
+        *self.closed_by.lock() = Some(master);
     }
 
     /// Renews the certificate at the master that has closed the last session, if that one has a new CA. A leader closes the
     /// sessions at a rotation. An agent that asked other masters first could reach one that was removed and has the old CA.
     pub(crate) async fn renew_after_closed_session(&self) {
-        let closed_by = self.closed_by.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let closed_by = self.closed_by.lock().take();
         let (Some(master), Some(current)) = (closed_by, self.current().filter(|_| self.mode != TlsMode::Off))
         else {
             return;
@@ -263,7 +264,7 @@ impl MasterDialer {
     }
 
     fn current(&self) -> Option<Arc<CurrentCertificate>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.lock().clone()
     }
 
     /// Asks a master for a certificate, unless another connection has replaced the certificate `known` meanwhile.
@@ -300,7 +301,7 @@ impl MasterDialer {
         let stored = StoredCertificate { key: key.to_pkcs8(), issued, mode };
         key_file::write(&self.path, LABEL, &stored)?;
         let current = prepare(stored)?;
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(current);
+        *self.current.lock() = Some(current);
         info!(%master, "this agent has a new certificate");
         Ok(())
     }

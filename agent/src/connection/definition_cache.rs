@@ -3,8 +3,9 @@
 //! it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use spec::app::App;
 
 /// Number of entries below which unused definitions are not removed.
@@ -12,7 +13,7 @@ const CLEANUP_ENTRIES_MIN: usize = 64;
 
 /// The shared definitions by their JSON text.
 #[derive(Debug, Default)]
-pub struct DefinitionCache(Mutex<CachedApps>);
+pub(crate) struct DefinitionCache(Mutex<CachedApps>);
 
 #[derive(Debug, Default)]
 struct CachedApps {
@@ -23,7 +24,7 @@ struct CachedApps {
 
 impl DefinitionCache {
     /// Returns the definition for this JSON text, parsing it only if it is not cached.
-    pub fn get_or_parse(&self, json: &[u8]) -> Result<Arc<App>, serde_json::Error> {
+    pub(crate) fn get_or_parse(&self, json: &[u8]) -> Result<Arc<App>, serde_json::Error> {
         if let Some(app) = self.cached().get(json) {
             return Ok(app);
         }
@@ -33,7 +34,7 @@ impl DefinitionCache {
     }
 
     /// Returns the cached definition that equals `app`, or caches `app`.
-    pub fn intern(&self, app: Arc<App>) -> Arc<App> {
+    pub(crate) fn intern(&self, app: Arc<App>) -> Arc<App> {
         match serde_json::to_vec(&app) {
             Ok(json) => self.cached().put(json.into(), app),
             Err(_) => app,
@@ -41,7 +42,7 @@ impl DefinitionCache {
     }
 
     fn cached(&self) -> MutexGuard<'_, CachedApps> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

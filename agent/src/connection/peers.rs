@@ -4,13 +4,14 @@ use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base::ids::KeyId;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use identity::{CertificateDer, NodeStream, PresentedCertificate, TrustedMasters};
+use parking_lot::{Mutex, MutexGuard};
 use spec::limits::FETCH_SILENCE_SECONDS_MAX;
 use system::connection_limits::{ConnectionLimits, ConnectionSlot, Limiter};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -189,7 +190,7 @@ impl Peers {
     }
 
     fn grants(&self) -> MutexGuard<'_, HashMap<Ticket, Grant>> {
-        self.grants.lock().unwrap_or_else(PoisonError::into_inner)
+        self.grants.lock()
     }
 }
 

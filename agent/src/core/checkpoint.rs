@@ -6,7 +6,6 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -154,7 +153,7 @@ impl Core {
         let waiting = self.tasks.values().filter(|task| task.has_parts && task.phase == Phase::Unknown);
         self.changed_wholes.extend(waiting.map(|task| task.id().clone()));
         let mut observed: BTreeMap<TaskId, ObservedTask> =
-            observed.into_iter().map(|observed| (observed.task.clone(), observed)).cold_collect();
+            observed.into_iter().map(|observed| (observed.task.clone(), observed)).collect();
         let (has_machine_restarted, silence_millis) = (self.has_machine_restarted, self.silence_millis(now));
         let unknown = self
             .tasks

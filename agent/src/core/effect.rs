@@ -7,7 +7,6 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use base::cold::ColdSort;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use spec::app::App;
@@ -143,7 +142,7 @@ impl CheckTarget {
         let ports = self.app.ports();
         let mut indexes =
             Vec::from_iter((0..ports.len()).filter(|index| ports[*index].protocol == Protocol::Tcp));
-        indexes.cold_sort_by_key(|index| routes.iter().all(|route| route.port.find(&ports) != Some(*index)));
+        indexes.sort_by_key(|index| routes.iter().all(|route| route.port.find(&ports) != Some(*index)));
         indexes.truncate(ReadinessReport::CLOSED_PORTS_MAX);
         indexes
     }

@@ -38,7 +38,7 @@ pub struct Location {
 impl Location {
     /// Whether a directory from `home` has been copied or moved to get here. It has not if only the settings have changed, or
     /// if the directory was replaced where it is, as for a larger disk.
-    pub fn is_away_from(&self, home: &Self) -> bool {
+    pub(crate) fn is_away_from(&self, home: &Self) -> bool {
         let is_other_directory =
             (self.device, self.inode) != (home.device, home.inode) || self.machine_id != home.machine_id;
         let is_used_otherwise =
@@ -47,7 +47,7 @@ impl Location {
     }
 
     /// Whether a new agent here would be mistaken for the one at `home`.
-    pub fn poses_as(&self, home: &Self) -> bool {
+    pub(crate) fn poses_as(&self, home: &Self) -> bool {
         self.ip == home.ip && (self.hostname == home.hostname || self.lacks_ip_of(home))
     }
 

@@ -6,7 +6,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use base::cold::ColdSort;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use system::memory::MachineMemory;
@@ -45,7 +44,7 @@ fn choose_victims(mut candidates: Vec<(TaskId, u64)>, mut shortage: u64) -> Vec<
     let mut victims = Vec::new();
     while shortage > 0 && !candidates.is_empty() {
         let mut sizes: Vec<u64> = candidates.iter().map(|(_, bytes)| *bytes).collect();
-        sizes.cold_sort_by_key(|bytes| Reverse(*bytes));
+        sizes.sort_by_key(|bytes| Reverse(*bytes));
         // The largest tasks would need the fewest victims. Any task can stand in for the last of them if it frees the rest.
         let mut rest = shortage;
         for bytes in sizes {
@@ -77,7 +76,7 @@ impl LocalTask {
 
 impl Core {
     /// Whether there are best-effort tasks, so that memory has to be watched.
-    pub fn has_best_effort_tasks(&self) -> bool {
+    pub(crate) fn has_best_effort_tasks(&self) -> bool {
         self.launch_gate.best_effort_count > 0
     }
 
@@ -100,7 +99,7 @@ impl Core {
         let (leaving, mut candidates): (Vec<_>, Vec<_>) =
             by_whole.into_iter().partition(|(id, _)| is_leaving(id));
         candidates.retain(|(id, _)| self.tasks[id].is_best_effort());
-        candidates.cold_sort_by_key(|(id, _)| Reverse(self.tasks[id].started_at.unwrap_or(now)));
+        candidates.sort_by_key(|(id, _)| Reverse(self.tasks[id].started_at.unwrap_or(now)));
         let freed = leaving.iter().map(|(_, bytes)| bytes).sum();
         let victims = choose_victims(candidates, shortage.saturating_sub(freed));
         // A signal may have failed, so earlier victims get it again.

@@ -1,7 +1,7 @@
 //! The agent core: decides what to launch, kill, remove and report. Pure.
 //!
 //! Inputs of [`Core`] are the leader's assignments, events of runtimes and checks, and the time. Outputs are
-//! [`Effect`]s, to be carried out in order, and reports, fetched with [`Core::reports_after`]. The core reads
+//! [`Effect`]s, to be carried out in order, and reports, fetched with `Core::reports_after`. The core reads
 //! no clock and does no I/O. Guarantees:
 //!
 //! - Assignments with a fence below the highest one obeyed are ignored, also after a restart.
@@ -38,10 +38,10 @@ pub mod volume_deletion;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::cold::ColdCollect;
 use base::ids::{InstanceId, TaskId};
 use base::time::Timestamp;
 use spec::app::App;
+use spec::explain::text_mask::mask_message;
 use spec::primitives::resources::Resources;
 use spec::task::image::ImageHealth;
 use spec::task::runtime::RuntimeKind;
@@ -58,8 +58,9 @@ pub use identity::AgentIdentity;
 pub use location::Location;
 pub use memory_pressure::MeasuredMemory;
 pub(crate) use memory_pressure::machine_shortage;
-pub use runtime_selection::{LaunchRejection, select_runtime};
-pub use task::exit::exit_message;
+pub(crate) use runtime_selection::LaunchRejection;
+pub(crate) use runtime_selection::select_runtime;
+pub(crate) use task::exit::exit_message;
 
 use crate::core::checks::{CheckKey, ProbeResult};
 use crate::mutants::{self, Mutant};
@@ -121,7 +122,7 @@ impl Core {
     }
 
     /// Replaces the set of available runtimes.
-    pub fn set_runtimes(&mut self, runtimes: Runtimes) {
+    pub(crate) fn set_runtimes(&mut self, runtimes: Runtimes) {
         self.runtimes = runtimes;
     }
 
@@ -137,7 +138,11 @@ impl Core {
 
     /// Applies assignments; returns `None` if their fence is lower than the highest one obeyed (a former
     /// leader).
-    pub fn apply_assignments(&mut self, assignments: Assignments, now: Timestamp) -> Option<Vec<Effect>> {
+    pub(crate) fn apply_assignments(
+        &mut self,
+        assignments: Assignments,
+        now: Timestamp,
+    ) -> Option<Vec<Effect>> {
         if assignments.fence < self.fence && !mutants::is_enabled(Mutant::OldFences) {
             return None;
         }
@@ -176,7 +181,7 @@ impl Core {
     fn kill_orphans(&mut self, assignments: &Assignments, now: Timestamp) {
         let to_run = assignments.to_run.iter().map(|assignment| &assignment.task);
         let to_kill = assignments.to_kill.iter().map(|kill| &kill.task);
-        let assigned: BTreeSet<&TaskId> = to_run.chain(to_kill).cold_collect();
+        let assigned: BTreeSet<&TaskId> = to_run.chain(to_kill).collect();
         let orphans: Vec<TaskId> = self
             .tasks
             .keys()
@@ -265,7 +270,7 @@ impl Core {
     }
 
     /// Tasks whose definition is unknown, because their checkpoint was lost.
-    pub fn missing_definitions(&self) -> Vec<TaskId> {
+    pub(crate) fn missing_definitions(&self) -> Vec<TaskId> {
         let unknown =
             self.tasks.values().filter(|task| task.app.is_none() && !task.has_ended() && !task.is_part());
         unknown.map(|task| task.id().clone()).collect()
@@ -358,7 +363,7 @@ impl Core {
     }
 
     /// Handles the state of the `HEALTHCHECK` of a task's image.
-    pub fn image_checked(&mut self, id: &TaskId, health: ImageHealth, now: Timestamp) -> Vec<Effect> {
+    pub(crate) fn image_checked(&mut self, id: &TaskId, health: ImageHealth, now: Timestamp) -> Vec<Effect> {
         self.handle(id, now, |task, cx| task.image_checked(health, cx))
     }
 
@@ -368,7 +373,7 @@ impl Core {
     }
 
     /// Handles a sandbox that breaks the `disk` of its app, for this reason: the task is killed.
-    pub fn disk_limit_exceeded(&mut self, id: &TaskId, reason: &str, now: Timestamp) -> Vec<Effect> {
+    pub(crate) fn disk_limit_exceeded(&mut self, id: &TaskId, reason: &str, now: Timestamp) -> Vec<Effect> {
         self.handle(id, now, |task, cx| task.disk_limit_exceeded(reason, cx))
     }
 
@@ -397,7 +402,7 @@ impl Core {
     }
 
     /// Whether the agent ends some of its tasks if it has no leader for long, or is ending them because of that.
-    pub fn has_tasks_to_stop(&self) -> bool {
+    pub(crate) fn has_tasks_to_stop(&self) -> bool {
         self.tasks.values().any(|task| task.stop_after_millis().is_some())
     }
 
@@ -442,7 +447,7 @@ impl Core {
     }
 
     /// Up to `limit` unacknowledged reports with numbers above `seq`, in order.
-    pub fn reports_after(&self, seq: u64, limit: usize) -> Vec<&TaskReport> {
+    pub(crate) fn reports_after(&self, seq: u64, limit: usize) -> Vec<&TaskReport> {
         let tasks = self.reports.unacknowledged_after(seq).take(limit);
         tasks.filter_map(|id| self.tasks.get(id)).map(|task| &task.report).collect()
     }
@@ -454,13 +459,29 @@ impl Core {
 
     /// Whether one of these reports is urgent: it says more than that a task was accepted or is being killed. Such a task often
     /// changes its state shortly after, so a short delay saves a report.
-    pub fn has_urgent_reports_after(&self, seq: u64) -> bool {
+    pub(crate) fn has_urgent_reports_after(&self, seq: u64) -> bool {
         self.reports.is_urgent_after(seq)
     }
 
     /// The reports of all tasks, sent when a session opens, and the highest report number that they cover.
-    pub fn all_reports(&self) -> (Vec<TaskReport>, u64) {
-        (self.tasks.values().filter_map(|task| task.opening_report()).collect(), self.reports.last())
+    pub(crate) fn all_reports(&self) -> (Vec<TaskReport>, u64) {
+        let reports = self.tasks.values().filter_map(|task| task.opening_report());
+        (reports.map(|report| self.without_passwords(report)).collect(), self.reports.last())
+    }
+
+    /// Masks the texts of a report, since clients read them who may not see the task's variables.
+    pub(crate) fn without_passwords(&self, mut report: TaskReport) -> TaskReport {
+        let Some(app) = self.whole_definition(&report.task) else { return report };
+        let mut texts = vec![&mut report.message];
+        texts.extend(report.restarts.as_mut().map(|restarts| &mut restarts.message));
+        texts.extend(report.health.iter_mut().flat_map(|check| &mut check.last_failure_cause));
+        if let Some(ImageHealth::Starting(Some(failure)) | ImageHealth::Unhealthy(failure)) =
+            report.image.as_mut().and_then(|image| image.health.as_mut())
+        {
+            texts.push(failure);
+        }
+        texts.into_iter().for_each(|text| mask_message(text, app));
+        report
     }
 
     /// The keys under which the tasks of this agent may have persistent volumes.
@@ -489,12 +510,12 @@ impl Core {
     }
 
     /// The tasks that may have files on this machine, and the keys under which they may have persistent volumes.
-    pub fn disk_users(&self) -> impl Iterator<Item = (&TaskId, VolumeKey)> {
+    pub(crate) fn disk_users(&self) -> impl Iterator<Item = (&TaskId, VolumeKey)> {
         self.tasks.values().map(|task| (task.id(), task.volume_key()))
     }
 
     /// The host ports of all tasks that have not ended, or may still run.
-    pub fn ports_in_use(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn ports_in_use(&self) -> impl Iterator<Item = u16> {
         let present = self.tasks.values().filter(|task| !task.has_ended() || task.may_run);
         present.flat_map(|task| task.host_ports.iter().copied())
     }
@@ -506,18 +527,18 @@ impl Core {
     }
 
     /// The tasks that are running or being killed, as the leader knows them, in order.
-    pub fn running_wholes(&self) -> impl Iterator<Item = &TaskId> {
+    pub(crate) fn running_wholes(&self) -> impl Iterator<Item = &TaskId> {
         let up = self.tasks.values().filter(|task| matches!(task.phase, Phase::Running | Phase::Killing));
         up.filter(|task| !task.is_part()).map(|task| task.id())
     }
 
     /// The containers of a task that have not ended.
-    pub fn containers_of(&self, id: &TaskId) -> impl Iterator<Item = &TaskId> {
+    pub(crate) fn containers_of(&self, id: &TaskId) -> impl Iterator<Item = &TaskId> {
         self.parts(id).filter(|part| !part.has_ended()).map(LocalTask::id)
     }
 
     /// The running tasks whose sandboxes have a limit, and the limit in MiB.
-    pub fn disk_limits_mib(&self) -> impl Iterator<Item = (&TaskId, u64)> {
+    pub(crate) fn disk_limits_mib(&self) -> impl Iterator<Item = (&TaskId, u64)> {
         self.tasks.values().filter_map(|task| Some((task.id(), task.disk_limit_mib()?)))
     }
 
@@ -532,13 +553,31 @@ impl Core {
         self.tasks.get(&id.of_container(0))?.app.as_deref()
     }
 
+    /// The host ports of the whole task, also for one of its containers.
+    pub(crate) fn whole_host_ports(&self, id: &TaskId) -> &[u16] {
+        self.tasks.get(&id.of_container(0)).map_or(&[], |task| &task.host_ports)
+    }
+
+    /// The addresses that a running task, or one of its containers, has of its own.
+    pub(crate) fn addresses_of(&self, id: &TaskId) -> &[std::net::IpAddr] {
+        let running = self.tasks.get(id).filter(|task| task.may_have_processes());
+        running.map_or(&[], |task| &task.report.addresses)
+    }
+
+    /// The tasks that run, or whose runtime has not said yet whether they do. Of a task with several containers it has these.
+    pub(crate) fn may_have_processes(&self) -> impl Iterator<Item = &TaskId> {
+        let tasks =
+            self.tasks.values().filter(|task| task.may_have_processes() && task.own_runtime().is_some());
+        tasks.map(|task| task.id())
+    }
+
     /// The runtime of a task; `None` if nothing was started or the task is unknown.
-    pub fn runtime_of(&self, id: &TaskId) -> Option<RuntimeKind> {
+    pub(crate) fn runtime_of(&self, id: &TaskId) -> Option<RuntimeKind> {
         self.tasks.get(id).and_then(|task| task.own_runtime())
     }
 
     /// Whether all that the task fetches is on this machine, so that only its runtime has to start it.
-    pub fn is_fetched(&self, id: &TaskId) -> bool {
+    pub(crate) fn is_fetched(&self, id: &TaskId) -> bool {
         self.tasks.get(id).is_some_and(|task| task.launch_step() == LaunchStep::Start)
     }
 

@@ -7,7 +7,7 @@ use spec::wire::TaskState;
 
 /// Why an app cannot be run on this agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LaunchRejection {
+pub(crate) struct LaunchRejection {
     /// `Error` if no agent can run the app, `Failed` if only this one cannot.
     pub state: TaskState,
     /// The reason, for users.
@@ -15,7 +15,7 @@ pub struct LaunchRejection {
 }
 
 /// Selects the runtime for `app` on an agent that offers `runtimes`.
-pub fn select_runtime(app: &App, runtimes: &Runtimes) -> Result<RuntimeKind, LaunchRejection> {
+pub(crate) fn select_runtime(app: &App, runtimes: &Runtimes) -> Result<RuntimeKind, LaunchRejection> {
     check_support(app)?;
     if runtimes.hollow {
         return Ok(RuntimeKind::Hollow);

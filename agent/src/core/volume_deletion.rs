@@ -4,6 +4,9 @@
 //! person has named it, if no task has ever had it, or if the leader knows of a complete copy and the agent's own label agrees.
 //! Everything else is set aside. A volume then waits for a person. What was written outside of volumes stays until it has
 //! [`expired`], since every task of an app may leave some.
+//!
+//! Before a container is removed, the agent compares its anonymous volumes with the image (`docker/written_volumes.rs`), and
+//! makes copies of those that differ (`image_volumes.rs`). It expires these itself, from their labels.
 
 use std::collections::BTreeMap;
 

@@ -52,7 +52,7 @@ pub struct CheckedDisk {
 
 /// What one check has found.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct MachineCheck {
+pub(crate) struct MachineCheck {
     /// Why Docker does not answer; `None` if it does, or is not used.
     pub docker: Option<String>,
     /// The disks of sandboxes and images.
@@ -75,7 +75,7 @@ pub struct MachineCheck {
 /// The conditions of this machine. The text of a condition does not follow each measurement, so that the leader is told only
 /// of its beginning and of its end. It may name an app: masters show it only to clients that see all groups.
 #[derive(Debug, Default)]
-pub struct ConditionMonitor {
+pub(crate) struct ConditionMonitor {
     docker: Option<String>,
     disk: Option<String>,
     /// The last check that found a disk critically short of space.
@@ -110,7 +110,7 @@ pub struct ConditionMonitor {
 
 impl ConditionMonitor {
     /// Updates the conditions after a check.
-    pub fn on_check(&mut self, check: &MachineCheck, now: Timestamp) {
+    pub(crate) fn on_check(&mut self, check: &MachineCheck, now: Timestamp) {
         if check.docker.is_none() || self.docker.is_none() {
             self.docker.clone_from(&check.docker);
         }
@@ -146,7 +146,7 @@ impl ConditionMonitor {
     }
 
     /// Handles a check that could start no process. `user` says which app has the most, if that is known.
-    pub fn on_no_processes(&mut self, user: Option<String>, now: Timestamp) {
+    pub(crate) fn on_no_processes(&mut self, user: Option<String>, now: Timestamp) {
         let text = self.processes.take().map(|(_, text)| text).unwrap_or_else(|| {
             let user = user.map(|user| format!("; {user}")).unwrap_or_default();
             format!("no more processes can be started{user}")
@@ -156,17 +156,17 @@ impl ConditionMonitor {
 
     /// Handles a launch that failed because Docker does not answer. The next check that succeeds ends the
     /// condition.
-    pub fn on_docker_unavailable(&mut self, reason: &str) {
+    pub(crate) fn on_docker_unavailable(&mut self, reason: &str) {
         self.docker.get_or_insert_with(|| reason.to_owned());
     }
 
     /// Handles a launch that has found no space on a disk. The next check says whether the disk is nearly full.
-    pub fn on_no_space(&mut self) {
+    pub(crate) fn on_no_space(&mut self) {
         self.has_no_space = true;
     }
 
     /// Adds to the condition of a disk that is nearly full what takes the most of it.
-    pub fn on_disk_user(&mut self, user: &str) {
+    pub(crate) fn on_disk_user(&mut self, user: &str) {
         if let Some(text) = &mut self.disk {
             text.push_str("; ");
             text.push_str(user);
@@ -174,13 +174,13 @@ impl ConditionMonitor {
     }
 
     /// Handles the first answers of Docker after it was missing.
-    pub fn on_docker_available(&mut self) {
+    pub(crate) fn on_docker_available(&mut self) {
         self.docker = None;
     }
 
     /// Handles a container that takes too long to start. If Docker does not answer at all, that says nothing about later
     /// containers.
-    pub fn on_slow_launch(&mut self, now: Timestamp) {
+    pub(crate) fn on_slow_launch(&mut self, now: Timestamp) {
         if self.launches_paused_until.is_none() && !self.is_docker_silent() {
             let pause = LAUNCH_PAUSES.after(self.slow_launches);
             self.launches_paused_until = Some(now.plus_millis(pause.as_millis() as u64));
@@ -189,13 +189,13 @@ impl ConditionMonitor {
     }
 
     /// Handles a container that was started.
-    pub fn on_container_started(&mut self) {
+    pub(crate) fn on_container_started(&mut self) {
         (self.launches_paused_until, self.slow_launches) = (None, 0);
     }
 
     /// Handles a wait for the disk with the agent's data. It has lasted for this long until `now`. One that goes on is noted
     /// every 5 s.
-    pub fn on_disk_wait(&mut self, data_dir: &Path, millis: u64, now: Timestamp) {
+    pub(crate) fn on_disk_wait(&mut self, data_dir: &Path, millis: u64, now: Timestamp) {
         let passed = self.disk_waited_at.map_or(0, |at| now.millis_since(at)).saturating_sub(millis);
         self.disk_wait_millis = self.disk_wait_millis.saturating_sub(passed).saturating_add(millis);
         (self.disk_waited_at, self.disk_judged_at) = (Some(now), now);
@@ -221,23 +221,23 @@ impl ConditionMonitor {
     }
 
     /// Handles a launch for which nothing could be written to the disk with the agent's data.
-    pub fn on_read_only(&mut self, reason: &str) {
+    pub(crate) fn on_read_only(&mut self, reason: &str) {
         self.write_error.get_or_insert_with(|| reason.to_owned());
     }
 
     /// Handles an attempt to write the agent's identity. While that fails, the agent can take no assignments.
-    pub fn on_identity_written(&mut self, error: Option<String>) {
+    pub(crate) fn on_identity_written(&mut self, error: Option<String>) {
         // Each error names another temporary file.
         self.identity_error = error.map(|error| self.identity_error.take().unwrap_or(error));
     }
 
     /// Whether the last attempt to write the agent's identity has failed.
-    pub fn has_unsaved_identity(&self) -> bool {
+    pub(crate) fn has_unsaved_identity(&self) -> bool {
         self.identity_error.is_some()
     }
 
     /// Whether the disk with the agent's data is slow.
-    pub fn is_disk_slow(&self) -> bool {
+    pub(crate) fn is_disk_slow(&self) -> bool {
         self.slow_disk.is_some()
     }
 
@@ -247,7 +247,7 @@ impl ConditionMonitor {
     }
 
     /// Whether Docker does not answer.
-    pub fn is_docker_silent(&self) -> bool {
+    pub(crate) fn is_docker_silent(&self) -> bool {
         self.docker.is_some()
     }
 
@@ -265,7 +265,7 @@ impl ConditionMonitor {
 
     /// Returns what the leader has to know of Docker, the disks, the memory and the processes.
     pub fn conditions(&self) -> MachineConditions {
-        let slow = || self.launches_paused_until.map(|_| "Docker does not start containers".to_owned());
+        let slow = || self.launches_paused_until.map(|_| "Docker takes long to start containers".to_owned());
         let no_space =
             || self.has_no_space.then(|| "a task could not be started for lack of space".to_owned());
         let write_error = self.write_error.as_ref().or(self.identity_error.as_ref());
@@ -287,6 +287,7 @@ impl ConditionMonitor {
             dns: None,
             limits: None,
             network: None,
+            firewall: None,
             logs: None,
             busy_ports: self.busy_ports.clone(),
             processes: self.processes.as_ref().map(|(_, text)| text.clone()),
@@ -523,7 +524,7 @@ mod tests {
             monitor.on_slow_launch(at(now));
             monitor.on_slow_launch(at(now + 1));
             monitor.on_check(&MachineCheck::default(), at(now + pause - 1));
-            assert_eq!(monitor.conditions().docker.as_deref(), Some("Docker does not start containers"));
+            assert_eq!(monitor.conditions().docker.as_deref(), Some("Docker takes long to start containers"));
             now += pause;
             monitor.on_check(&MachineCheck::default(), at(now));
             assert_eq!(monitor.conditions().docker, None, "after {pause} ms");

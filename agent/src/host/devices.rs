@@ -5,7 +5,6 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use base::cold::{ColdCollect, ColdSort};
 use spec::app::App;
 use spec::app::devices::{Device, DeviceId, GPU, is_node};
 use spec::limits::AGENT_DEVICES_MAX;
@@ -19,7 +18,7 @@ const NVIDIA_GPUS: &str = "/proc/driver/nvidia/gpus";
 const SEARCH_MAX: Duration = Duration::from_secs(30);
 
 /// Finds the NVIDIA GPUs of the machine.
-pub async fn find_gpus() -> Vec<Device> {
+pub(crate) async fn find_gpus() -> Vec<Device> {
     let (sender, found) = oneshot::channel();
     // Not a thread of the runtime, which would wait for it at its end.
     std::thread::spawn(move || sender.send(nvidia_gpus(Path::new(NVIDIA_GPUS), Path::new("/dev"))));
@@ -36,7 +35,7 @@ pub async fn find_gpus() -> Vec<Device> {
 fn nvidia_gpus(driver: &Path, nodes: &Path) -> Vec<Device> {
     let entries = fs::read_dir(driver).into_iter().flatten().flatten();
     let mut directories: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
-    directories.cold_sort();
+    directories.sort();
     directories.iter().filter_map(|directory| nvidia_gpu(directory, nodes)).collect()
 }
 
@@ -90,7 +89,7 @@ pub fn offered(found: &[Device], gpus: Option<u32>, others: &[Device]) -> Vec<De
 }
 
 /// Returns the device nodes that the machine does not have now.
-pub fn missing_nodes<'a>(ids: impl IntoIterator<Item = &'a DeviceId>) -> Vec<&'a str> {
+pub(crate) fn missing_nodes<'a>(ids: impl IntoIterator<Item = &'a DeviceId>) -> Vec<&'a str> {
     let nodes = ids.into_iter().map(|id| &**id).filter(|id| is_node(id));
     nodes.filter(|node| !Path::new(node).exists()).collect()
 }
@@ -122,7 +121,7 @@ pub fn variables(
     nodes.iter().for_each(|device| paths.entry(&device.kind).or_default().push(&device.id));
     let name = |kind: &str| format!("GANTRY_DEVICE_{}", kind.to_uppercase().replace('-', "_"));
     let mut variables: BTreeMap<String, String> =
-        paths.iter().map(|(kind, paths)| (name(kind), paths.join(","))).cold_collect();
+        paths.iter().map(|(kind, paths)| (name(kind), paths.join(","))).collect();
     // Masters of earlier versions only count GPUs, and do not say which ones the task has.
     let is_known = app.gpus == 0 || devices.iter().any(|device| device.kind == GPU);
     if runtime == RuntimeKind::Process && has_nvidia_gpus && is_known {

@@ -39,13 +39,13 @@ pub fn cores() -> u64 {
 }
 
 /// Whether the kernel starts no more processes. It needs the same for a thread, which costs less.
-pub fn lacks_processes() -> bool {
+pub(crate) fn lacks_processes() -> bool {
     std::thread::Builder::new().spawn(|| {}).is_err()
 }
 
 /// Whether a system call has failed because this machine or process lacks memory, processes, open files or buffers. That is no
 /// fault of the task for which it was made.
-pub fn is_exhausted(error: &io::Error) -> bool {
+pub(crate) fn is_exhausted(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory)
         || matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS))
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use system::files;
 use uuid::Uuid;
@@ -63,7 +63,7 @@ impl ReserveFiles {
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeSet<(usize, PathBuf)>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 
     fn new_path(&self) -> PathBuf {

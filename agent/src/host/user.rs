@@ -2,7 +2,7 @@
 //!
 //! Names are looked up in `/etc/passwd` and `/etc/group` only. This program is linked statically and cannot
 //! load the machine's name service modules (such as LDAP), so users of those have to be given by number. `getent` looks
-//! such a number up ([`Accounts::with_name_services`]).
+//! such a number up (`Accounts::with_name_services`).
 
 use std::fs;
 use std::io;
@@ -56,7 +56,7 @@ pub(crate) struct OwnAccount {
 
 /// Users and groups of this machine, in the format of `/etc/passwd` and `/etc/group`.
 #[derive(Debug)]
-pub struct Accounts {
+pub(crate) struct Accounts {
     passwd: String,
     group: String,
 }
@@ -76,7 +76,7 @@ impl Accounts {
     /// Adds what the name services of the machine, such as LDAP, know about the user id and the primary group of `user`, unless
     /// the files have them. `getent` is the program that asks them; a machine without it has none. Fails if it gives no answer
     /// within ten seconds.
-    pub async fn with_name_services(mut self, user: &UnixUser, getent: &Path) -> io::Result<Self> {
+    pub(crate) async fn with_name_services(mut self, user: &UnixUser, getent: &Path) -> io::Result<Self> {
         for (entries, database, id) in
             [(&mut self.passwd, "passwd", user.uid), (&mut self.group, "group", user.gid)]
         {
@@ -89,7 +89,7 @@ impl Accounts {
     }
 
     /// Whether a user may have rights of root on this machine: a person who can log in, or a member of a group that leads there.
-    pub fn may_become_root(&self, user: &UnixUser) -> bool {
+    pub(crate) fn may_become_root(&self, user: &UnixUser) -> bool {
         may_become_root(user, &self.passwd, &self.group)
     }
 
@@ -106,7 +106,7 @@ impl Accounts {
     }
 
     /// Whether the primary group of a user is one of this machine, and its account is not in that group.
-    pub fn has_foreign_group(&self, user: &UnixUser) -> bool {
+    pub(crate) fn has_foreign_group(&self, user: &UnixUser) -> bool {
         has_foreign_group(user, &self.passwd, &self.group)
     }
 }
@@ -157,7 +157,7 @@ impl UnixUser {
 
     /// Changes the process to this user permanently. Safe between fork and exec, because it only makes system
     /// calls.
-    pub fn become_user(&self) -> io::Result<()> {
+    pub(crate) fn become_user(&self) -> io::Result<()> {
         // SAFETY: the list is valid for the given length, and the calls do not write to this process's
         // memory.
         let results = unsafe {
@@ -172,7 +172,7 @@ impl UnixUser {
 
     /// Gives the calling thread, and no other, this user's file permissions. The real and the saved user id
     /// stay, so that processes of the user can neither signal nor trace the thread.
-    pub fn become_user_in_thread(&self) -> io::Result<()> {
+    pub(crate) fn become_user_in_thread(&self) -> io::Result<()> {
         let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
         set_thread_groups(&groups)?;
         set_thread_res_gid(None, Gid::from_raw(self.gid), None)?;

@@ -10,8 +10,6 @@ use spec::app::App;
 use spec::job::batch::NEXT_INDEXES;
 use spec::limits::ARRAY_BATCH_SECONDS_MAX;
 
-use super::gang::quoted;
-
 const SCRIPT: &str = include_str!("batch.sh");
 /// The file in the sandbox with the number of indexes before the current one.
 const PROGRESS_FILE: &str = ".gantry-progress";
@@ -23,7 +21,10 @@ pub(crate) fn is_batch(task: &TaskId, app: &App) -> bool {
 /// Returns the definition to launch for a batch.
 pub(crate) fn wrapped_definition(app: &App) -> App {
     let wrap = |command: &str| {
-        format!("set -- {} {PROGRESS_FILE} {ARRAY_BATCH_SECONDS_MAX}\n{SCRIPT}", quoted(command))
+        format!(
+            "set -- {} {PROGRESS_FILE} {ARRAY_BATCH_SECONDS_MAX}\n{SCRIPT}",
+            system::shell::quote(command)
+        )
     };
     App { cmd: app.cmd.as_deref().map(wrap), ..app.clone() }
 }

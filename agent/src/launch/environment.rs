@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 
-use base::cold::ColdCollect;
 use base::ids::TaskId;
 use spec::app::{App, ContainerType, EnvValue, Pod};
 use spec::job::InstanceIdentity;
@@ -175,12 +174,10 @@ fn labels(labels: &BTreeMap<String, String>) -> BTreeMap<String, String> {
                 && value.chars().count() < VARIABLE_LENGTH_MAX
         })
         .map(|(key, value)| (variable_of_label(key), value))
-        .cold_collect();
+        .collect();
     let names = valid.keys().map(String::as_str).collect::<Vec<_>>().join(" ");
-    let mut env: BTreeMap<String, String> = valid
-        .iter()
-        .map(|(key, value)| (format!("MARATHON_APP_LABEL_{key}"), (*value).clone()))
-        .cold_collect();
+    let mut env: BTreeMap<String, String> =
+        valid.iter().map(|(key, value)| (format!("MARATHON_APP_LABEL_{key}"), (*value).clone())).collect();
     env.insert("MARATHON_APP_LABELS".to_owned(), names);
     env
 }

@@ -90,7 +90,7 @@ impl GangMember<'_> {
     /// MPICH is built with one of three transports: its own sockets, UCX or libfabric.
     fn mpi(&self) -> GangVariables {
         let command = self.app.cmd.clone().unwrap_or_else(|| {
-            self.app.args.iter().map(|argument| quoted(argument)).collect::<Vec<_>>().join(" ")
+            self.app.args.iter().map(|argument| system::shell::quote(argument)).collect::<Vec<_>>().join(" ")
         });
         let mut variables =
             vec![("GANTRY_COMMAND", command), ("MPIR_CVAR_CH3_INTERFACE_HOSTNAME", self.ip.to_string())];
@@ -120,15 +120,6 @@ impl GangMember<'_> {
 
     fn interface_as(&self, names: &[&'static str]) -> GangVariables {
         names.iter().filter_map(|name| Some((*name, self.interface?.to_owned()))).collect()
-    }
-}
-
-/// Quotes an argument for the shell. Plain words stay as they are, since the script looks for `mpirun`.
-pub(super) fn quoted(argument: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"./-_".contains(&byte);
-    match !argument.is_empty() && argument.bytes().all(is_plain) {
-        true => argument.to_owned(),
-        false => format!("'{}'", argument.replace('\'', r"'\''")),
     }
 }
 
@@ -172,7 +163,7 @@ mod tests {
             (Framework::Pytorch, "MASTER_PORT", "own"),
             (Framework::Pytorch, "PET_MASTER_PORT", "31000"),
             (Framework::Pytorch, "GLOO_SOCKET_IFNAME", "eth1"),
-            (Framework::Mpi, "GANTRY_COMMAND", r"mpirun ./a.out 'it'\''s' ''"),
+            (Framework::Mpi, "GANTRY_COMMAND", r#"mpirun ./a.out "it's" ''"#),
             (Framework::PsLite, "DMLC_NUM_WORKER", "2"),
             (Framework::PsLite, "DMLC_NODE_HOST", "10.0.0.2"),
         ] {

@@ -54,12 +54,11 @@ pub(crate) fn apply(
     let mut violations = rights.policy.violations(&judged);
     violations.extend(rights.policy.raised_limits(&judged));
     violations.extend(rights.policy.joined_containers(&request.app));
-    violations.extend(rights.policy.taken_names_since_0_4(&request.app));
+    violations.extend(rights.policy.taken_names(&request.app));
     violations.extend(rights.policy.changed_mounts(&request.app));
     violations.extend(rights.policy.many_log_files(&request.app));
     if let Some(violation) = violations.into_iter().next() {
-        let message = spec::explain::spelling::respelt(&violation.message);
-        return Err(RuntimeError::Unsupported(visible_message(&message, &request.app)));
+        return Err(RuntimeError::Unsupported(visible_message(&violation.message, &request.app)));
     }
     // Simulated tasks touch nothing of the machine.
     if request.runtime == RuntimeKind::Hollow {

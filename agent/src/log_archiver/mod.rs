@@ -1,18 +1,23 @@
 //! Copies the output of tasks into the [archive](log_archive), and searches and ships that.
 //!
 //! Tasks write to their own logs, in Docker or in the sandbox, and never wait for anything here.
+//!
+//! A batch of lines carries its position in the task's own log, so a crash neither loses nor repeats one. For a search, all
+//! agents scan their segments and the leader merges by time (`handlers/log_search.rs`). Shipping reads the same segments, with
+//! settings that the leader repeats to agents (`leader/log_shipping.rs`).
 
 mod follower;
 mod shared;
 mod shipper;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::ids::TaskId;
 use futures_util::future::join_all;
 use log_archive::{LogQuery, LogSource, nanos};
+use parking_lot::{Mutex, MutexGuard};
 use spec::app::App;
 use spec::task::template::ContainerRole;
 use spec::wire::LogFile;
@@ -70,7 +75,7 @@ impl LogArchiver {
     }
 
     fn followers(&self) -> MutexGuard<'_, HashMap<TaskId, [Arc<Follower>; 2]>> {
-        self.followers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.followers.lock()
     }
 
     /// Begins to archive a task's output, unless it does already. `app` is the definition of the whole task.

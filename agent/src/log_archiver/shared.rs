@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base::ids::TaskId;
 use log_archive::{Archive, nanos};
+use parking_lot::Mutex;
 use system::clock;
 use system::disk_space::{DiskPressure, DiskSpace};
 use tokio::time::Instant;
@@ -78,20 +79,20 @@ impl SharedArchive {
 
     pub fn report(&self, trouble: Trouble, text: String) {
         let until = Instant::now() + Duration::from_secs(if trouble == Trouble::Disk { 15 } else { 3600 });
-        self.troubles.lock().unwrap_or_else(PoisonError::into_inner).insert(trouble, (until, text));
+        self.troubles.lock().insert(trouble, (until, text));
     }
 
     pub fn clear(&self, trouble: Trouble) {
-        self.troubles.lock().unwrap_or_else(PoisonError::into_inner).remove(&trouble);
+        self.troubles.lock().remove(&trouble);
     }
 
     pub fn problem(&self) -> Option<String> {
-        let troubles = self.troubles.lock().unwrap_or_else(PoisonError::into_inner);
+        let troubles = self.troubles.lock();
         let present = troubles.values().filter(|(until, _)| *until > Instant::now());
         present.map(|(_, text)| text.clone()).reduce(|all, next| format!("{all}; {next}"))
     }
 
-    pub async fn trim_periodically(self: Arc<Self>) {
+    pub(crate) async fn trim_periodically(self: Arc<Self>) {
         loop {
             tokio::time::sleep(TRIM_INTERVAL).await;
             let shared = self.clone();

@@ -1,7 +1,6 @@
 //! Measures the usage of the machine (CPU from `/proc/stat`, memory from `/proc/meminfo`), and remembers
 //! which usage the leader already knows, so that only changes are sent.
 
-use base::cold::ColdSort;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use spec::wire::{AgentMessage, ResourceUsage, Usage};
@@ -18,7 +17,7 @@ struct CpuTicks {
 
 /// Measures the usage of the machine since the previous call.
 #[derive(Debug, Default)]
-pub struct MachineMeter {
+pub(crate) struct MachineMeter {
     last: Option<CpuTicks>,
 }
 
@@ -60,7 +59,7 @@ fn ticks(stat: &str) -> Option<CpuTicks> {
 
 /// The usage that the leader knows from this session.
 #[derive(Debug, Default)]
-pub struct SentUsage {
+pub(crate) struct SentUsage {
     /// `None` if nothing was sent yet.
     machine: Option<ResourceUsage>,
     /// The agent's count of task changes when simulated tasks were last measured.
@@ -74,8 +73,8 @@ pub struct SentUsage {
 
 impl SentUsage {
     /// The message for a new measurement: everything, or only the changes.
-    pub fn changes_message(&mut self, mut usage: Usage) -> AgentMessage {
-        usage.tasks.cold_sort_by(|one, other| one.0.cmp(&other.0));
+    pub(crate) fn changes_message(&mut self, mut usage: Usage) -> AgentMessage {
+        usage.tasks.sort_by(|one, other| one.0.cmp(&other.0));
         let is_changed = |(task, measured): &&(TaskId, ResourceUsage)| {
             let before = self.tasks.binary_search_by(|(known, _)| known.cmp(task));
             before.ok().is_none_or(|at| self.tasks[at].1 != *measured)
@@ -86,7 +85,7 @@ impl SentUsage {
 
     /// The message for simulated tasks, whose usage stays the same while they run: only new ones are measured, and none if no
     /// task has started or ended since the last message. `running` is sorted.
-    pub fn simulated_message<'t>(
+    pub(crate) fn simulated_message<'t>(
         &mut self,
         at: Timestamp,
         task_changes: u64,
@@ -133,7 +132,7 @@ impl SentUsage {
 /// Returns the usage of tasks, with the sum of its containers for each that has several.
 pub(crate) fn of_whole_tasks(mut tasks: Vec<(TaskId, ResourceUsage)>) -> Vec<(TaskId, ResourceUsage)> {
     tasks.iter_mut().for_each(|(task, _)| *task = task.of_container(0));
-    tasks.cold_sort_by(|one, other| one.0.cmp(&other.0));
+    tasks.sort_by(|one, other| one.0.cmp(&other.0));
     tasks.chunk_by(|one, other| one.0 == other.0).map(|parts| (parts[0].0.clone(), sum(parts))).collect()
 }
 

@@ -5,7 +5,6 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use base::cold::ColdSort;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use spec::streams::usage_history::{HISTORY_MILLIS, SAMPLE_MILLIS, TaskUsageHistory, UsageSample};
@@ -16,7 +15,7 @@ const TASKS_MAX: usize = 2_000;
 
 /// The samples of each task, the oldest first.
 #[derive(Debug, Default)]
-pub struct UsageHistory(HashMap<TaskId, VecDeque<UsageSample>>);
+pub(crate) struct UsageHistory(HashMap<TaskId, VecDeque<UsageSample>>);
 
 impl UsageHistory {
     /// Adds a measurement of all running tasks.
@@ -45,7 +44,7 @@ impl UsageHistory {
         if self.0.len() > TASKS_MAX {
             let mut ends: Vec<Timestamp> =
                 self.0.values().filter_map(|samples| samples.back()).map(|last| last.at).collect();
-            ends.cold_sort();
+            ends.sort();
             let oldest = ends[ends.len() - TASKS_MAX];
             self.0.retain(|_, samples| samples.back().is_some_and(|last| last.at >= oldest));
         }

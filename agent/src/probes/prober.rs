@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::ids::TaskId;
@@ -12,7 +12,9 @@ use hyper::body::Incoming;
 use hyper::header::{ACCEPT, CONNECTION, CONTENT_TYPE, HOST, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use spec::app::HttpScheme;
+use spec::task::port_conflict;
 use spec::task::runtime::RuntimeKind;
 use system::streams::BoxedStream;
 use tokio::net::TcpStream;
@@ -22,14 +24,15 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 use transfer::TransferBody;
 
-use super::tls;
+use super::{listeners, tls};
 use crate::core::checks::probe_spec::{ContainerPort, HttpProbe, ProbeAction, ProbeSpec};
 use crate::core::checks::{CheckKey, ProbeResponse, ProbeResult};
 use crate::host::machine;
+use crate::runtimes::cgroup::Cgroup;
 use crate::task::{Runtime, RuntimeError};
 
 /// Maximum number of probes at the same time for the tasks of one runtime (Marathon's limit for its leader).
-pub const PROBES_MAX: usize = 256;
+pub(crate) const PROBES_MAX: usize = 256;
 /// Maximum time to wait for the container's own answer after a failed probe of a port that Docker publishes.
 const CONTAINER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time to wait for an answer of Docker after a command in a container has taken too long.
@@ -64,7 +67,7 @@ enum ProbeError {
 /// The regular probes follow the check's delay and interval. Until the task first passes, there are further ones between them, so that
 /// it serves as soon as it can. `result` does not get their failures, so a task fails its check as often as without them.
 pub async fn run<F>(
-    spec: ProbeSpec,
+    mut spec: ProbeSpec,
     task: TaskId,
     runtime: Arc<dyn Runtime>,
     limit: Arc<Semaphore>,
@@ -93,6 +96,7 @@ pub async fn run<F>(
         let has_passed = matches!(outcome, ProbeResult::Passed(_));
         if has_passed {
             start_period_end = Instant::now();
+            spec.shared_port = None;
         }
         if has_passed || next == due {
             let is_done = has_passed && matches!(spec.key, CheckKey::Readiness(_) | CheckKey::Port(_));
@@ -153,6 +157,11 @@ async fn probe_with(
         }
         _ => outcome,
     };
+    if let (Some(port), Ok(ProbeResult::Passed(_))) = (spec.shared_port, &outcome)
+        && !is_own_port(task, runtime, port).await
+    {
+        return failed_result(&spec.action, answered_by_other(port));
+    }
     match outcome {
         Ok(result) => result,
         Err(ProbeError::NotRun(cause)) => ProbeResult::NotRun(cause),
@@ -161,6 +170,20 @@ async fn probe_with(
         }
         Err(ProbeError::Failed(cause)) => failed_result(&spec.action, cause),
     }
+}
+
+async fn is_own_port(task: &TaskId, runtime: &dyn Runtime, port: u16) -> bool {
+    let cgroup = runtime.cgroup(task).await.ok().flatten().map(Cgroup::new);
+    let task = task.clone();
+    system::tasks::spawn_blocking(move || listeners::listens(&task, cgroup, port)).await.unwrap_or(false)
+}
+
+fn answered_by_other(port: u16) -> String {
+    format!(
+        "another task of the app answers on port {port}, and this one does not listen there: let it listen on $PORT0 and check \
+         `portIndex` 0, or set {}",
+        port_conflict::strategy_to_end_first("0")
+    )
 }
 
 /// Whether this may be the result of Docker's proxy and not of the container. The proxy takes connections to loopback, and closes
@@ -306,7 +329,7 @@ async fn get_over(
     let _connection = AbortOnDropHandle::new(system::tasks::spawn(connection));
     let informational = Arc::new(Mutex::new(None));
     let answer = sender.send_request(request(probe, host, informational.clone())?).await;
-    let informational = *informational.lock().unwrap_or_else(PoisonError::into_inner);
+    let informational = *informational.lock();
     match (answer, informational) {
         (Ok(response), _) => Ok((response.status(), evaluate(probe, host, response).await?)),
         (Err(_), Some(status)) if probe.ignore_1xx => Ok((status, ProbeResult::Ignored)),
@@ -336,7 +359,7 @@ fn request(
         .body(TransferBody::from(Bytes::new()))
         .map_err(|error| format!("'{}': {error}", probe.path))?;
     hyper::ext::on_informational(&mut request, move |response| {
-        *informational.lock().unwrap_or_else(PoisonError::into_inner) = Some(response.status());
+        *informational.lock() = Some(response.status());
     });
     Ok(request)
 }

@@ -85,6 +85,7 @@ fn spec(probe: ProbeAction) -> ProbeSpec {
         timeout: Duration::from_secs(30),
         forwarded_to: None,
         if_refused: None,
+        shared_port: None,
         action: probe,
     }
 }

@@ -197,7 +197,7 @@ impl TaskResolver {
     }
 
     /// Adds the address on Docker's bridge, after Docker has become available later than the agent.
-    pub async fn add_bridge(&mut self, bridge: Option<IpAddr>) {
+    pub(crate) async fn add_bridge(&mut self, bridge: Option<IpAddr>) {
         if bridge.is_some() && self.bridge.borrow().is_none() {
             self.bridge.send_replace(bridge);
             self.awaits_bridge = true;
@@ -207,7 +207,7 @@ impl TaskResolver {
     }
 
     /// Begins to check that the containers of `docker` reach the resolver, as soon as it listens for them.
-    pub fn probe_bridge(&mut self, docker: Option<Arc<dyn Runtime>>) {
+    pub(crate) fn probe_bridge(&mut self, docker: Option<Arc<dyn Runtime>>) {
         if self.bridge_probe.is_none()
             && let (Some(docker), Some(ip)) = (docker, self.addresses.bridge)
             && let Some(cluster) = self.cluster.borrow().as_ref()
@@ -266,7 +266,7 @@ impl TaskResolver {
 
     /// Tells the standby process what it has to know when the agent ends. Starts it if it does not run, also when tasks use
     /// the machine's resolvers.
-    pub async fn update_standby(&mut self) {
+    pub(crate) async fn update_standby(&mut self) {
         let (cluster, bridge) = (self.cluster.borrow().clone(), *self.bridge.borrow());
         let (Some(standby), Some(cluster)) = (&mut self.standby, cluster) else { return };
         let masters = self.masters.borrow().clone();
@@ -282,7 +282,7 @@ impl TaskResolver {
     }
 
     /// Ends the standby process, when there are no tasks for which it could act.
-    pub fn end_standby(&mut self) {
+    pub(crate) fn end_standby(&mut self) {
         if let Some(mut standby) = self.standby.take() {
             standby.end();
         }
@@ -320,7 +320,7 @@ impl TaskResolver {
     /// Tries again to listen on Docker's bridge if that has failed, since the other program may have ended. The
     /// agent loop calls this every few seconds. An attempt may take two seconds, so it runs in a task of its
     /// own, and a later call uses its result.
-    pub async fn retry_bridge(&mut self) {
+    pub(crate) async fn retry_bridge(&mut self) {
         let (bridge, cluster) = (*self.bridge.borrow(), self.cluster.borrow().clone());
         let (Some(ip), Some(cluster)) = (bridge, cluster) else { return };
         if self.is_off || self.addresses.bridge.is_some() {

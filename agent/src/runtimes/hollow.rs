@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,6 +11,7 @@ use base::ids::TaskId;
 use base::time::Timestamp;
 use bytes::Bytes;
 use futures_util::stream;
+use parking_lot::{Mutex, MutexGuard};
 use spec::primitives::resources::Resources;
 use spec::task::runtime::RuntimeKind;
 use spec::task::template::ContainerRole;
@@ -25,13 +25,14 @@ use crate::task::{
     ExecSession, Exit, ExitWatcher, LaunchSpec, LogPart, LogStream, ObservedTask, ProgressFn, RunStatus,
     Runtime, RuntimeError, Signal,
 };
+use crate::task::{RuntimeAccess, RuntimeImages, RuntimeNetworks, RuntimeUsage};
 
 /// Bytes in a MiB.
 const MIB: u64 = 1024 * 1024;
 
 /// The simulated runtime of one agent.
 #[derive(Debug)]
-pub struct HollowRuntime {
+pub(crate) struct HollowRuntime {
     options: HollowOptions,
     tasks: Mutex<HollowTasks>,
     /// Notified when a task has exited, or is planned to exit before all others.
@@ -105,7 +106,7 @@ impl HollowRuntime {
 
     /// Locks the tasks, after ending those that are due.
     fn current_tasks(&self) -> MutexGuard<'_, HollowTasks> {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         tasks.end_due_tasks(self.options.exit_code);
         tasks
     }
@@ -244,7 +245,14 @@ impl Runtime for HollowRuntime {
         self.changed.notify_waiters();
         Ok(())
     }
+}
 
+impl RuntimeImages for HollowRuntime {}
+
+impl RuntimeNetworks for HollowRuntime {}
+
+#[async_trait]
+impl RuntimeUsage for HollowRuntime {
     async fn usage(&self, tasks: &[TaskId]) -> Vec<(TaskId, ResourceUsage)> {
         tasks.iter().filter_map(|task| Some((task.clone(), self.constant_usage(task)?))).collect()
     }
@@ -252,7 +260,10 @@ impl Runtime for HollowRuntime {
     fn constant_usage(&self, task: &TaskId) -> Option<ResourceUsage> {
         Some(self.current_tasks().tasks.get(task)?.uses)
     }
+}
 
+#[async_trait]
+impl RuntimeAccess for HollowRuntime {
     async fn open_exec(&self, _request: &OpenExec) -> Result<ExecSession, RuntimeError> {
         Err(RuntimeError::Unsupported("the task is simulated and runs no commands".to_owned()))
     }
@@ -305,6 +316,7 @@ mod tests {
             app: Arc::new(app(json!({}))),
             host_ports: vec![],
             reserved_ports: Vec::new(),
+            gate: None,
             env: BTreeMap::new(),
             agent: AgentId::new("a"),
             sandbox: PathBuf::new(),

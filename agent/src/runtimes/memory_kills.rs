@@ -11,7 +11,7 @@ const SURVIVED_MILLIS: u64 = 10_000;
 
 /// The kills that were seen while their task was running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SeenKills {
+pub(crate) struct SeenKills {
     /// Number of kills since the task was started.
     pub count: u32,
     /// Time at which the last of them was seen.
@@ -20,7 +20,7 @@ pub struct SeenKills {
 
 impl SeenKills {
     /// Whether a task that ends at `end`, after this many kills in all, has survived all of them.
-    pub fn were_survived(&self, count: u32, end: Timestamp) -> bool {
+    pub(crate) fn were_survived(&self, count: u32, end: Timestamp) -> bool {
         count <= self.count && end.millis_since(self.at) >= SURVIVED_MILLIS
     }
 }

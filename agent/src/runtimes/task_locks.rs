@@ -2,15 +2,16 @@
 //! start that it drops goes on in the runtime: only the lock of this module is held until that has ended.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base::ids::TaskId;
+use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 /// Prevents that a task is started and removed at the same time, even if the caller of the start has been
 /// dropped.
 #[derive(Debug, Default)]
-pub struct TaskLocks {
+pub(crate) struct TaskLocks {
     locks: Mutex<HashMap<TaskId, Arc<AsyncMutex<()>>>>,
 }
 
@@ -18,7 +19,7 @@ impl TaskLocks {
     /// Waits until no other operation holds the task's lock.
     pub async fn hold(&self, task: &TaskId) -> OwnedMutexGuard<()> {
         let lock = {
-            let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut locks = self.locks.lock();
             locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::clone(locks.entry(task.clone()).or_default())
         };
@@ -27,7 +28,7 @@ impl TaskLocks {
 
     /// Whether an operation holds the task's lock.
     pub fn is_held(&self, task: &TaskId) -> bool {
-        let locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let locks = self.locks.lock();
         locks.get(task).is_some_and(|lock| Arc::strong_count(lock) > 1)
     }
 }

@@ -1,17 +1,17 @@
 //! Calculates the current CPU usage of tasks from counters of CPU time.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use base::ids::TaskId;
+use parking_lot::Mutex;
 use spec::wire::ResourceUsage;
 
 use super::cgroup::UsageReading;
 
 /// The last CPU counter of each task.
 #[derive(Debug, Default)]
-pub struct TaskMeter {
+pub(crate) struct TaskMeter {
     last: Mutex<HashMap<TaskId, (Instant, u64)>>,
 }
 
@@ -20,7 +20,7 @@ impl TaskMeter {
     /// measurement of a task yields no CPU usage, because there is no earlier counter.
     pub fn measure(&self, readings: Vec<(TaskId, UsageReading)>) -> Vec<(TaskId, ResourceUsage)> {
         let now = Instant::now();
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let before = std::mem::take(&mut *last);
         readings
             .into_iter()

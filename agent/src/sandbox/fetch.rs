@@ -115,6 +115,8 @@ pub struct FetchRules {
     pub policy: Policy,
     /// Finds names of the cluster. Without it, the machine's resolvers are asked for all names.
     pub names: Option<ClusterNames>,
+    /// Says which addresses of the cluster network the task itself reaches.
+    pub gate: Option<std::sync::Arc<dyn crate::task::TaskGate>>,
 }
 
 /// The content of an artifact as it is received.

@@ -28,7 +28,7 @@ use crate::host::user::UnixUser;
 use crate::task::task_key::task_key;
 
 /// Where a container sees its sandbox, as under Mesos.
-pub const SANDBOX: &str = "/mnt/mesos/sandbox";
+pub(crate) const SANDBOX: &str = "/mnt/mesos/sandbox";
 
 /// Mode of sandboxes in the private directory, which already excludes other users. Containers may run as any
 /// user.
@@ -105,7 +105,7 @@ impl Sandboxes {
     }
 
     /// Creates an ephemeral volume in the `sandbox` of a whole task. An existing one keeps its files and its mode.
-    pub fn create_volume(&self, sandbox: &Path, name: &str) -> io::Result<()> {
+    pub(crate) fn create_volume(&self, sandbox: &Path, name: &str) -> io::Result<()> {
         self.create(sandbox, None)?;
         let (sandbox, name) = (ConfinedDir::open(sandbox)?, Path::new(name));
         sandbox.open_dir(name).map(drop).or_else(|_| sandbox.create_directories(name)?.set_mode(VOLUME_MODE))
@@ -113,7 +113,7 @@ impl Sandboxes {
 
     /// Restricts access to sandboxes that older releases left open to all users. Those of containers are
     /// moved to the private directory, because containers may run as any user.
-    pub fn close_old(&self, is_container: impl Fn(&str) -> bool) -> io::Result<()> {
+    pub(crate) fn close_old(&self, is_container: impl Fn(&str) -> bool) -> io::Result<()> {
         for entry in fs::read_dir(&self.shared)?.flatten() {
             let (name, path) = (entry.file_name(), entry.path());
             if entry.metadata()?.mode() & 0o077 == 0 {
@@ -129,7 +129,7 @@ impl Sandboxes {
 
     /// Marks the sandbox `name` of an ended task with the time of its end; returns whether there is one. A
     /// restarted agent reads it with [`Self::ended_at`].
-    pub fn mark_ended(&self, name: &str, at: Timestamp) -> bool {
+    pub(crate) fn mark_ended(&self, name: &str, at: Timestamp) -> bool {
         let found = [&self.private, &self.shared].map(|root| File::open(root.join(name)));
         let Some(sandbox) = found.into_iter().find_map(Result::ok) else { return false };
         let at = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(at.millis()));
@@ -159,7 +159,7 @@ impl Sandboxes {
 
     /// Like [`Self::remove`], but ends after about this time. Returns whether the sandbox is gone; if not, the next call goes
     /// on.
-    pub fn remove_within(&self, name: &str, time: Duration) -> io::Result<bool> {
+    pub(crate) fn remove_within(&self, name: &str, time: Duration) -> io::Result<bool> {
         spool::remove(&spool::path(&self.private.join(name)))?;
         let links = task_files::mount_links(&self.private.join(name));
         if links.exists() {
@@ -174,7 +174,7 @@ impl Sandboxes {
     }
 
     /// Removes a file or a directory of the sandbox `name`, if it exists.
-    pub fn remove_part(&self, name: &str, part: &str) -> io::Result<()> {
+    pub(crate) fn remove_part(&self, name: &str, part: &str) -> io::Result<()> {
         let roots = [&self.shared, &self.private];
         roots.into_iter().try_for_each(|root| match ConfinedDir::open(root)?.open_dir(Path::new(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

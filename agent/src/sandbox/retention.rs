@@ -14,11 +14,11 @@ use base::time::Timestamp;
 use system::disk_space::DiskPressure;
 
 /// Most sandboxes of ended tasks that are kept of all apps together.
-pub const SANDBOXES_KEPT_MAX: usize = 200;
+pub(crate) const SANDBOXES_KEPT_MAX: usize = 200;
 /// The same for the jobs of each top-level group. It only bounds the agent's memory and its time to start.
 const RUN_SANDBOXES_KEPT_MAX: usize = 5_000;
 /// Longest time that they are kept: a week, as with Mesos' `--gc_delay`.
-pub const SANDBOX_AGE_MILLIS_MAX: u64 = 7 * 24 * 3600 * 1000;
+pub(crate) const SANDBOX_AGE_MILLIS_MAX: u64 = 7 * 24 * 3600 * 1000;
 /// Number of sandboxes of each app that are deleted last.
 const NEWEST_OF_APP: usize = 3;
 /// Time for which the sandbox of a run is spared while the disk is only low on space, so that its results can be collected.
@@ -28,7 +28,7 @@ const PREFERRED_MAX: usize = SANDBOXES_KEPT_MAX / 2;
 
 /// The sandboxes of ended tasks, by the name of their app.
 #[derive(Debug, Default)]
-pub struct SandboxRetention {
+pub(crate) struct SandboxRetention {
     apps: BTreeMap<String, AppSandboxes>,
 }
 
@@ -102,12 +102,12 @@ impl SandboxRetention {
     }
 
     /// Returns the apps that have left, each as the names of its sandboxes contain it.
-    pub fn left_apps(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn left_apps(&self) -> impl Iterator<Item = &String> {
         self.apps.iter().filter(|(_, app)| app.has_left).map(|(name, _)| name)
     }
 
     /// Notes which of the apps had left before the agent was restarted.
-    pub fn restore_left_apps(&mut self, left: &BTreeSet<String>) {
+    pub(crate) fn restore_left_apps(&mut self, left: &BTreeSet<String>) {
         for (name, app) in &mut self.apps {
             app.has_left = left.contains(name);
         }
@@ -122,7 +122,7 @@ impl SandboxRetention {
     }
 
     /// Removes and returns the sandbox that has to be deleted next, if any.
-    pub fn next_deletion(&mut self, now: Timestamp, pressure: DiskPressure) -> Option<String> {
+    pub(crate) fn next_deletion(&mut self, now: Timestamp, pressure: DiskPressure) -> Option<String> {
         let oldest = self.apps.iter().filter_map(|(app, of)| Some((of.ended.first()?, of.rank(), app)));
         let is_expired = |ended_at: Timestamp| now.millis_since(ended_at) >= SANDBOX_AGE_MILLIS_MAX;
         let expired =

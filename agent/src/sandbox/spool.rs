@@ -4,6 +4,12 @@
 //! The writer is a shim, which outlives the agent and holds a lock on the file. The agent reads the file, records confirmations in
 //! its header, and frees confirmed data by punching holes, so a position is always an offset after the header. Spools are outside
 //! of sandboxes, where tasks cannot see them and they do not count for `disk`, and are deleted with them.
+//!
+//! For a container, a shim attaches before the start (`shim/relay.rs`). It applies back pressure only while the container has
+//! processes, because Docker discards unread output two seconds after the exit. `runtimes/output_watch.rs` notices if that has
+//! happened anyway. The client reads the spool as a log stream and confirms positions, and the agent frees what was confirmed. If
+//! the job keeps results, the shims also write a recording (`sandbox/recording.rs`), which frees nothing and is saved in the
+//! store.
 
 use std::fs::{self, File};
 use std::io;

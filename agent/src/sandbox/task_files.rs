@@ -2,10 +2,10 @@
 //! mounted from the machine's copy instead.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use blobs::{BlockSource, FileOwner, Tree, TreeEntry, TreeEntryKind, WriteOptions};
+use parking_lot::Mutex;
 use spec::app::{TaskFiles, Volume};
 use spec::wire::LogFile;
 
@@ -31,7 +31,7 @@ pub(crate) fn write_seed(
     source: &mut impl BlockSource,
 ) -> io::Result<()> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _held = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _held = ONE_AT_A_TIME.lock();
     if tree.is_file() {
         return Err(io::Error::other("its source has to be a directory"));
     }

@@ -3,6 +3,9 @@
 //!
 //! The kernel would resolve an absolute link in the agent's root, and not in the task's. So links are resolved here, and the
 //! result is then opened without following any.
+//!
+//! For a container that runs as root, or if the agent doesn't, Docker copies instead. The client replaces the first component of
+//! each path in an archive by the name that the user chose, and follows no link below it.
 
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};

@@ -312,7 +312,10 @@ impl FileHistory {
         let is_appended = is_same_file && growth >= APPENDED_BYTES_MIN;
         let is_touched_up =
             is_same_file && version.size == old_size && old_size > SMALL_BYTES && pause < TOUCH_UP_MAX;
-        let continues = is_filled || is_appended && pause < REST || is_touched_up;
+        // `cp -p` and `tar` end a file by giving it the time of its original.
+        let is_backdated =
+            is_same_file && version.size == old_size && version.modified < self.version.modified;
+        let continues = is_filled || is_appended && pause < REST || is_touched_up || is_backdated;
 
         self.has_only_grown &= (is_filled || is_appended) && growth <= SMALL_BYTES;
         self.is_log = self.has_only_grown && continues && !is_filled;

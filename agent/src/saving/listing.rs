@@ -8,7 +8,6 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use base::cold::ColdCollect;
 use blobs::limits::TREE_ENTRIES_MAX;
 use blobs::{TreeEntry, TreeEntryKind};
 use fs_tree::ConfinedDir;
@@ -235,7 +234,7 @@ impl FileListing {
 
     /// Fails if a copy lacks one of the files.
     pub(super) fn check_copy(&self, copy: &[TreeEntry]) -> io::Result<()> {
-        let copied: BTreeSet<&Path> = copy.iter().map(|entry| entry.path.as_path()).cold_collect();
+        let copied: BTreeSet<&Path> = copy.iter().map(|entry| entry.path.as_path()).collect();
         let missing = self.0.keys().map(Path::new).find(|path| !copied.contains(path));
         missing.map_or(Ok(()), |path| Err(io::Error::other(format!("{} cannot be read", path.display()))))
     }
@@ -244,16 +243,13 @@ impl FileListing {
     pub(super) fn remove_inputs(&self, inputs: &Self, copy: &mut Vec<TreeEntry>) {
         let unchanged = inputs.0.iter().filter(|(path, version)| self.0.get(*path) == Some(*version));
         let mut stale: BTreeSet<&Path> =
-            unchanged.flat_map(|(path, _)| Path::new(path).ancestors()).cold_collect();
+            unchanged.flat_map(|(path, _)| Path::new(path).ancestors()).collect();
         let written: Vec<_> = copy
             .iter()
             .filter(|entry| entry.kind != TreeEntryKind::Directory && !stale.contains(entry.path.as_path()))
             .collect();
-        let needed: BTreeSet<PathBuf> = written
-            .iter()
-            .flat_map(|entry| entry.path.ancestors().skip(1))
-            .map(Path::to_owned)
-            .cold_collect();
+        let needed: BTreeSet<PathBuf> =
+            written.iter().flat_map(|entry| entry.path.ancestors().skip(1)).map(Path::to_owned).collect();
         stale.retain(|path| !needed.contains(*path));
         copy.retain(|entry| !stale.contains(entry.path.as_path()));
     }

@@ -9,6 +9,10 @@
 //!    waits on the machine until the container exists. The Docker runtime then notes what the image has at the paths, and copies it in.
 //! 2. While the task runs, a [`watcher`] lists both places, and [`checkpoint`] decides when to take a [`snapshot`].
 //! 3. After the exit, [`workdir`] moves the results to the sandbox, from which [`results`] saves them.
+//!
+//! Results and checkpoints are trees whose record names a run. A checkpoint is captured between two saves (`history`). It is
+//! recorded only while its task is in the state, and `model/jobs/checkpoints.rs` decides which two are kept and which one an
+//! attempt gets. Small results of a run share a tree.
 
 mod checkpoint;
 mod history;

@@ -102,7 +102,7 @@ impl StandbyProcess {
     }
 
     /// Returns the file with the last answers of the masters.
-    pub fn answers_file(&self) -> PathBuf {
+    pub(crate) fn answers_file(&self) -> PathBuf {
         self.data_dir.join(ANSWERS_FILE)
     }
 

@@ -64,7 +64,7 @@ const LEADER_CONTACT_FILE: &str = "leader-contact.json";
 
 /// The data directory, locked for this agent.
 #[derive(Debug)]
-pub struct DataDir {
+pub(crate) struct DataDir {
     root: PathBuf,
     sandboxes: Sandboxes,
     volumes: Volumes,
@@ -137,7 +137,7 @@ impl DataDir {
     }
 
     /// Writes the identity, which is durable when this returns.
-    pub fn save_identity(&self, identity: &AgentIdentity) -> Result<(), DiskError> {
+    pub(crate) fn save_identity(&self, identity: &AgentIdentity) -> Result<(), DiskError> {
         match &self.access {
             DirAccess::Exclusive { sync, reserve, .. } => {
                 write_reserved(reserve, &self.root.join("identity.json"), identity, *sync)
@@ -158,7 +158,7 @@ impl DataDir {
     }
 
     /// Writes the checkpoint of a task.
-    pub fn save_checkpoint(&self, checkpoint: &TaskCheckpoint) -> Result<(), DiskError> {
+    pub(crate) fn save_checkpoint(&self, checkpoint: &TaskCheckpoint) -> Result<(), DiskError> {
         match &self.access {
             DirAccess::Exclusive { reserve, .. } => {
                 write_reserved(reserve, &checkpoint_path(&self.root, &checkpoint.task), checkpoint, false)
@@ -168,7 +168,7 @@ impl DataDir {
     }
 
     /// Removes the checkpoint of a task.
-    pub fn remove_checkpoint(&self, task: &TaskId) -> Result<(), DiskError> {
+    pub(crate) fn remove_checkpoint(&self, task: &TaskId) -> Result<(), DiskError> {
         match &self.access {
             DirAccess::Exclusive { reserve, .. } => {
                 let path = checkpoint_path(&self.root, task);

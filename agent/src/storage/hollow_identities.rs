@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base::ids::AgentId;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use system::files;
 use uuid::Uuid;
@@ -29,7 +29,7 @@ struct HollowIdentity {
 
 /// The identities of all hollow agents of this process.
 #[derive(Debug)]
-pub struct HollowIdentities {
+pub(crate) struct HollowIdentities {
     path: PathBuf,
     identities: Mutex<IdentityTable>,
     _lock: File,
@@ -60,7 +60,7 @@ impl HollowIdentities {
     }
 
     fn identities(&self) -> MutexGuard<'_, IdentityTable> {
-        self.identities.lock().unwrap_or_else(PoisonError::into_inner)
+        self.identities.lock()
     }
 
     /// The identity of an agent, as far as it is known.

@@ -10,10 +10,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
-use base::cold::ColdCollect;
 use base::ids::GroupId;
+use parking_lot::Mutex;
 use ring::digest;
 use system::files;
 use uuid::Uuid;
@@ -60,12 +59,12 @@ impl TaskUsers {
 
     /// The same for a job that shares the user of a group. One that got a number of its own before 0.5 keeps it: it may own files
     /// anywhere on this machine.
-    pub fn number_of_job(&self, path: &str, group: &GroupId) -> io::Result<Option<u32>> {
+    pub(crate) fn number_of_job(&self, path: &str, group: &GroupId) -> io::Result<Option<u32>> {
         self.known_or_new(path, &format!("{OF_GROUP}{group}"))
     }
 
     fn known_or_new(&self, preferred: &str, path: &str) -> io::Result<Option<u32>> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let known = known.get_or_insert_with(|| self.read());
         if let Some(number) = known.get(preferred).or_else(|| known.get(path)) {
             return Ok(Some(*number));
@@ -78,7 +77,7 @@ impl TaskUsers {
             let used = self.owners_of_files();
             next.retain(|_, number| used.contains(number));
         }
-        let taken: BTreeSet<u32> = next.values().copied().cold_collect();
+        let taken: BTreeSet<u32> = next.values().copied().collect();
         let mut candidates = (0..u32::MAX).map(|attempt| self.candidate(path, attempt));
         let number = candidates.find(|number| !taken.contains(number));
         let number = number.ok_or_else(|| io::Error::other("no user is left for the task"))?;

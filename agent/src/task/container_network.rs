@@ -4,7 +4,7 @@ use spec::wire::network::Ipv4Net;
 use uuid::Uuid;
 
 /// The name of the machine's bridge for the cluster network.
-pub const CLUSTER_BRIDGE: &str = "gantry0";
+pub(crate) const CLUSTER_BRIDGE: &str = "gantry0";
 
 /// What stands behind the name of the cluster network on this machine. `cluster` is the id of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub const CLUSTER_BRIDGE: &str = "gantry0";
 pub enum ContainerNetwork {
     /// Nothing, for this reason.
     Unavailable(String),
-    /// A Docker network on [`CLUSTER_BRIDGE`], which this agent keeps.
+    /// A Docker network on `CLUSTER_BRIDGE`, which this agent keeps.
     Bridge { cluster: Uuid, subnet: Ipv4Net, mtu: u32 },
     /// The same, kept by another agent of the machine.
     Shared { cluster: Uuid },

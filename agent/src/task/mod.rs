@@ -5,11 +5,13 @@
 //! by the labels of containers.
 
 mod container_network;
+mod gate;
+mod runtime;
 pub mod task_key;
 pub mod timed_log;
 mod workdir;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -17,7 +19,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use base::ids::{AgentId, RunId, TaskId, TreeId};
+use base::ids::{AgentId, RunId, TaskId};
 use base::time::Timestamp;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -25,19 +27,25 @@ use spec::app::devices::DeviceId;
 use spec::app::{App, SharedVolume, VolumeMount};
 use spec::job::NoticeSignal;
 use spec::task::fault::TaskFault;
-use spec::task::image::{ImageHealth, ImagePin, TaskImage};
+use spec::task::image::{ImagePin, TaskImage};
 use spec::task::image_pull::PullFailure;
 use spec::task::port_conflict;
 use spec::task::registry::RegistryLogin;
-use spec::task::runtime::RuntimeKind;
 use spec::task::template::ContainerRole;
 use spec::wire::exec::TerminalSize;
-use spec::wire::{LogFile, MachineConditions, OpenExec, OpenLog, ResourceUsage};
-use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
+use spec::wire::{LogFile, OpenExec};
+use transfer::{TransferBody, TransferError};
 
 use crate::host::{machine, reserve_files};
 
-pub use container_network::{CLUSTER_BRIDGE, ContainerNetwork};
+pub use self::runtime::Runtime;
+pub use self::runtime::RuntimeAccess;
+pub use self::runtime::RuntimeImages;
+pub use self::runtime::RuntimeNetworks;
+pub use self::runtime::RuntimeUsage;
+pub(crate) use container_network::CLUSTER_BRIDGE;
+pub use container_network::ContainerNetwork;
+pub use gate::TaskGate;
 pub use workdir::{ContainerFiles, ContainerWorkdir};
 
 /// Everything needed to start one task.
@@ -52,6 +60,8 @@ pub struct LaunchSpec {
     /// Ranges of host ports for tasks. A task in the machine's network listens only on those of them that are in
     /// `host_ports`.
     pub reserved_ports: Vec<(u16, u16)>,
+    /// `None` if the agent has no firewall.
+    pub gate: Option<Arc<dyn TaskGate>>,
     /// The complete environment, computed by `environment`, `MESOS_SANDBOX` included.
     pub env: BTreeMap<String, String>,
     /// The id of this agent.
@@ -289,6 +299,9 @@ pub enum RuntimeError {
     /// delay.
     #[error("{0}")]
     Failed(String),
+    /// The container has run, and was killed because a `postStart` hook failed.
+    #[error("its postStart hook {0}")]
+    HookFailed(String),
     /// The launch failed because the image was not pulled. `reason` begins with the words of Docker.
     #[error("cannot pull image {image}: {reason}")]
     #[allow(missing_docs)]
@@ -314,7 +327,7 @@ pub enum RuntimeError {
     /// The runtime was asked to start the task and has not answered, so that the task may have started.
     #[error("{0}")]
     Unconfirmed(String),
-    /// The image is not on this machine: [`Runtime::fetch`] pulls it, then the launch is repeated.
+    /// The image is not on this machine: [`RuntimeImages::fetch`] pulls it, then the launch is repeated.
     #[error("its image is not on this machine")]
     NotFetched,
     /// The runtime has no such task.
@@ -357,7 +370,7 @@ impl RuntimeError {
 /// A part of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogPart {
-    /// Where the log continues after this part ([`OpenLog::after`]).
+    /// Where the log continues after this part (`OpenLog::after`).
     pub position: u64,
     /// Bytes as the task has written them.
     pub data: Bytes,
@@ -454,234 +467,6 @@ pub enum FilesUser {
 
 /// Fetches a pushed image, and returns the archive that `docker load` takes.
 pub type ImageArchive<'a> = Pin<Box<dyn Future<Output = Result<TransferBody, RuntimeError>> + Send + 'a>>;
-
-/// One way to run tasks. Calls for one task never overlap, except `wait`, `log`, `usage` and those that run
-/// commands or copy files.
-#[async_trait]
-pub trait Runtime: Send + Sync + std::fmt::Debug {
-    /// The kind of this runtime; an agent has at most one of each.
-    fn kind(&self) -> RuntimeKind;
-
-    /// Checks whether the runtime answers. The caller limits the time.
-    async fn check(&self) -> Result<(), RuntimeError> {
-        Ok(())
-    }
-
-    /// The directories that the runtime fills with images and containers, the one with the images first.
-    fn storage_dirs(&self) -> &[PathBuf] {
-        &[]
-    }
-
-    /// Whether the runtime keeps tasks within the CPU and memory of their apps on this machine.
-    fn has_limits(&self) -> bool {
-        true
-    }
-
-    /// What the tasks of this runtime have to do without on this machine.
-    fn conditions(&self) -> MachineConditions {
-        MachineConditions::default()
-    }
-
-    /// The file of the network namespace of any task that runs behind the default bridge.
-    async fn bridge_namespace(&self) -> Option<PathBuf> {
-        None
-    }
-
-    /// The files of the network namespaces of all tasks that have their own.
-    async fn network_namespaces(&self) -> Vec<PathBuf> {
-        Vec::new()
-    }
-
-    /// Sets how containers join the cluster network, and creates or repairs what they need for it.
-    async fn set_container_network(&self, _network: ContainerNetwork) -> Result<(), String> {
-        Ok(())
-    }
-
-    /// Removes what was created for the network of this cluster.
-    async fn remove_container_networks(&self, _cluster: uuid::Uuid) -> Result<(), String> {
-        Ok(())
-    }
-
-    /// Lists every task of this agent that exists, running or ended, and is not removed yet.
-    async fn list(&self) -> Result<Vec<ObservedTask>, RuntimeError>;
-
-    /// Fetches what a launch needs from servers (an image). There is no timeout, because servers may be slow.
-    async fn fetch(&self, _launch: &LaunchSpec, _progress: &ProgressFn) -> Result<(), RuntimeError> {
-        Ok(())
-    }
-
-    /// Pulls the image of a launch for a person who waits: unlike [`Self::fetch`], it doesn't fall back on the one that it has.
-    async fn pull_for_lookup(&self, _launch: &LaunchSpec) -> Result<(), RuntimeError> {
-        Ok(())
-    }
-
-    /// Like [`Self::pull_for_lookup`], with the machine's own login.
-    async fn pull_image(&self, _name: &str) -> Result<(), RuntimeError> {
-        Ok(())
-    }
-
-    /// Finds out whether a registry accepts a login.
-    async fn try_login(&self, _registry: &str, _login: RegistryLogin) -> transfer::LoginVerdict {
-        transfer::LoginVerdict::Unknown("only Docker pulls images".to_owned())
-    }
-
-    /// Describes the images of a call that are on this machine.
-    async fn find_images(&self, _call: &transfer::ImageCall) -> Result<transfer::FoundImages, RuntimeError> {
-        Ok(transfer::FoundImages::default())
-    }
-
-    /// Returns a tar archive of the anonymous volume at a path, also of an ended task; `None` if there is none.
-    async fn read_anonymous_volume(&self, _at: &TaskPath) -> TransferResult<Option<TransferBody>> {
-        Ok(None)
-    }
-
-    /// Returns the anonymous volumes to which an ended task has written. [`Self::remove`] deletes them.
-    async fn written_volumes(&self, _task: &TaskId) -> Result<Vec<WrittenVolume>, RuntimeError> {
-        Ok(Vec::new())
-    }
-
-    /// Loads an image that was pushed to the cluster. `archive` is only awaited if the image is not on this machine.
-    async fn load_image(&self, _tree: TreeId, _archive: ImageArchive<'_>) -> Result<(), RuntimeError> {
-        Err(RuntimeError::Unsupported("only Docker runs images".to_owned()))
-    }
-
-    /// Returns the user for whom the `files` of a task are written, if its image decides that; otherwise they belong to the owner
-    /// of its sandbox.
-    async fn files_user(&self, _launch: &LaunchSpec) -> Result<Option<FilesUser>, RuntimeError> {
-        Ok(None)
-    }
-
-    /// Starts a task and returns when it is running. Never waits for a server, and cleans up if it fails. If
-    /// the future is dropped, `remove` has to be able to clean up everything that is left.
-    async fn start(&self, launch: &LaunchSpec, progress: ProgressFn) -> Result<ObservedTask, RuntimeError>;
-
-    /// Starts the container of a task again. The ports are those of [`LaunchSpec`].
-    async fn restart(
-        &self,
-        _task: &TaskId,
-        _host_ports: Vec<u16>,
-        _reserved_ports: Vec<(u16, u16)>,
-    ) -> Result<ObservedTask, RuntimeError> {
-        Err(RuntimeError::Unsupported("only containers restart in place".to_owned()))
-    }
-
-    /// Sends a container the signal that a person has named.
-    async fn send_signal(&self, _task: &TaskId, _name: &str) -> Result<(), RuntimeError> {
-        Err(RuntimeError::Unsupported("only containers take signals by name".to_owned()))
-    }
-
-    /// Waits until the task has ended; returns at once if it already has.
-    async fn wait(&self, task: &TaskId) -> Result<Exit, RuntimeError>;
-
-    /// Reports the exits of all tasks in one place, if the runtime can; then the agent need not wait for each
-    /// task.
-    fn exit_watcher(&self) -> Option<&dyn ExitWatcher> {
-        None
-    }
-
-    /// Signals a task; `Ok` if it has already ended.
-    async fn signal(&self, task: &TaskId, signal: Signal) -> Result<(), RuntimeError>;
-
-    /// Removes everything of a task except its sandbox, and kills it if it is running. `Ok` if nothing
-    /// exists.
-    async fn remove(&self, task: &TaskId) -> Result<(), RuntimeError>;
-
-    /// Deletes something that the runtime has fetched and no task uses, if less than the share `headroom` of
-    /// the disk is free on which the runtime keeps such things.
-    async fn free_disk(&self, _headroom: f64) {}
-
-    /// Measures the usage of those `tasks` that are running.
-    async fn usage(&self, tasks: &[TaskId]) -> Vec<(TaskId, ResourceUsage)>;
-
-    /// Measures only their memory. Unlike [`Self::usage`], it does not begin a new interval for CPU time.
-    async fn memory_bytes(&self, _tasks: &[TaskId]) -> Vec<(TaskId, u64)> {
-        Vec::new()
-    }
-
-    /// Reads the memory that a running task has now, and the processor time that it has used so far.
-    async fn use_so_far(&self, _task: &TaskId) -> Option<spec::wire::TotalUse> {
-        None
-    }
-
-    /// Returns those of the running `tasks` of which the kernel has killed processes because the task used up its
-    /// memory, and how many since the task was started.
-    async fn memory_kills(&self, _tasks: &[TaskId]) -> Vec<(TaskId, u32)> {
-        Vec::new()
-    }
-
-    /// Returns the state of the `HEALTHCHECK` of a task's image; `None` if there is no such check.
-    async fn image_health(&self, _task: &TaskId) -> Result<Option<ImageHealth>, RuntimeError> {
-        Ok(None)
-    }
-
-    /// Returns the tasks that somebody has paused.
-    async fn paused_tasks(&self) -> Result<BTreeSet<TaskId>, RuntimeError> {
-        Ok(BTreeSet::new())
-    }
-
-    /// Returns the name of the control group with all processes of a task; `None` if it has no process.
-    async fn cgroup(&self, _task: &TaskId) -> Result<Option<String>, RuntimeError> {
-        Ok(None)
-    }
-
-    /// Returns the name of the control group in which the agent has seen the processes of a task. It asks nobody.
-    fn known_cgroup(&self, _task: &TaskId) -> Option<String> {
-        None
-    }
-
-    /// Returns how many processes and threads a running task has; 0 if that is not known.
-    fn process_count(&self, _task: &TaskId) -> u64 {
-        0
-    }
-
-    /// Returns the usage of a simulated task, which stays the same while it runs.
-    fn constant_usage(&self, _task: &TaskId) -> Option<ResourceUsage> {
-        None
-    }
-
-    /// Runs a shell command inside the task's container or environment. Returns its exit code, and the last line that it has
-    /// written; empty if there is none. When the future is dropped, the command is killed.
-    async fn exec(&self, task: &TaskId, command: &str) -> Result<(i32, String), RuntimeError> {
-        self.start_check(task, &["/bin/sh", "-c", command].map(str::to_owned)).await?.last_line().await
-    }
-
-    /// Starts a program as [`Self::exec`] starts the shell, for a caller that has to know whether it has started.
-    async fn start_check(&self, task: &TaskId, command: &[String]) -> Result<ExecSession, RuntimeError> {
-        self.open_exec(&check_request(task, command)).await
-    }
-
-    /// Starts a command of a client inside the task's container or environment, with the rights of the task.
-    async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError>;
-
-    /// Returns a process in the network namespace of a running task, and the task's addresses; `None` if it uses the machine's
-    /// network.
-    async fn own_network(&self, _task: &TaskId) -> Result<Option<(i64, Vec<IpAddr>)>, RuntimeError> {
-        Err(RuntimeError::Unsupported("a simulated task has no ports".to_owned()))
-    }
-
-    /// Returns a tar archive of a file or a directory, read with the rights of the task; `None` if the task does not run.
-    async fn read_files(&self, _at: &TaskPath) -> TransferResult<Option<TransferBody>> {
-        Err(TransferError::Refused(NO_FILES.to_owned()))
-    }
-
-    /// Unpacks a tar archive into a directory of a running task, with the rights of the task.
-    async fn write_files(&self, _at: &TaskPath, _archive: TransferBody) -> TransferResult<()> {
-        Err(TransferError::Refused(NO_FILES.to_owned()))
-    }
-
-    /// Gives access to the files that tasks have outside their sandboxes, if they have file systems of their own.
-    fn container_files(&self) -> Option<&dyn ContainerFiles> {
-        None
-    }
-
-    /// Returns the file to which the runtime writes a task's log, if the agent may see it. A rotation replaces it.
-    async fn log_file(&self, _task: &TaskId) -> Option<PathBuf> {
-        None
-    }
-
-    /// Reads a task's log.
-    async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError>;
-}
 
 const NO_FILES: &str = "a simulated task has no files";
 

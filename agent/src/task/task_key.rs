@@ -5,7 +5,7 @@ use base::ids::TaskId;
 
 /// Longest key. With the prefix of a container name it stays below 128, the limit of Docker's own tools, and
 /// far below the 255 characters of a file name.
-pub const MAX_LEN: usize = 120;
+pub(crate) const MAX_LEN: usize = 120;
 
 /// The task id itself if it is short enough. Otherwise its beginning is truncated; the instance's uuid, which
 /// is unique, stays complete. The result contains only letters, digits, `.`, `_` and `-`.

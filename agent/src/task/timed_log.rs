@@ -11,7 +11,7 @@ use super::LogPart;
 
 /// Selects the lines that a client has asked for, and removes their times unless it wants them.
 #[derive(Debug)]
-pub struct TimedLines {
+pub(crate) struct TimedLines {
     since: u64,
     after: Option<u64>,
     has_times: bool,
@@ -41,12 +41,12 @@ impl TimedLines {
 
     /// Notes that lines before the next one were dropped. That is a gap if the client wants the next line, since it then would
     /// have got the ones before it.
-    pub fn mark_dropped(&mut self) {
+    pub(crate) fn mark_dropped(&mut self) {
         (self.has_gap, self.is_within_line) = (true, false);
     }
 
     /// The time in seconds before which no line is needed.
-    pub fn first_second(&self) -> i32 {
+    pub(crate) fn first_second(&self) -> i32 {
         let first = self.since.max(self.after.unwrap_or(0)) / (1_000 * NANOS_PER_MILLI);
         i32::try_from(first).unwrap_or(i32::MAX)
     }

@@ -127,11 +127,8 @@ impl TreeCache {
         let task = task.of_container(0);
         let answer = self.ask_patiently(StoreRequest::FindCheckpoint { task: task.clone() }).await?;
         let with_directory: Option<TreeId> = answer.into_json(SMALL_BODY_BYTES_MAX).await?;
-        let own = match self.ask_patiently(StoreRequest::FindOwnCheckpoint { task }).await {
-            // Masters of 0.5 don't know the call.
-            Err(TransferError::Conflict(_)) => with_directory,
-            answer => answer?.into_json(SMALL_BODY_BYTES_MAX).await?,
-        };
+        let answer = self.ask_patiently(StoreRequest::FindOwnCheckpoint { task }).await?;
+        let own: Option<TreeId> = answer.into_json(SMALL_BODY_BYTES_MAX).await?;
         let mut found = [None, None];
         for (found, tree) in found.iter_mut().zip([with_directory.filter(|_| with_directory != own), own]) {
             if let Some(tree) = tree {

@@ -132,6 +132,7 @@ pub fn launch(task: &TaskId, sandbox: PathBuf, fields: Value) -> LaunchSpec {
         app: Arc::new(serde_json::from_value(document).expect("an app")),
         host_ports: Vec::new(),
         reserved_ports: Vec::new(),
+        gate: None,
         env: [(WORKLOAD, "1"), ("PATH", "/usr/bin:/bin"), ("GREETING", "hello")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into(),

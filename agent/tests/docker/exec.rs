@@ -8,6 +8,7 @@ use spec::wire::exec::TerminalSize;
 
 use crate::common::{command_in, copies_input, eventually, finished, read_until};
 use crate::docker::fixture::{Fixture, api};
+use gantry_agent::runtime::RuntimeAccess;
 
 #[tokio::test]
 async fn a_command_has_output_input_and_an_exit_code() {

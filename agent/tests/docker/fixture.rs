@@ -2,7 +2,7 @@
 //! it.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use base::ids::TaskId;
 use bollard::query_parameters::{
@@ -12,6 +12,7 @@ use bollard::query_parameters::{
 use futures_util::TryStreamExt;
 use gantry_agent::runtime::docker::DockerRuntime;
 use gantry_agent::runtime::{LaunchSpec, RunStatus, Runtime};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::common::{self, launch, silent, task};
@@ -31,11 +32,11 @@ impl Image {
         static SHARED: Mutex<Weak<Image>> = Mutex::new(Weak::new());
         static BUILD: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _one_builds = BUILD.lock().await;
-        if let Some(image) = SHARED.lock().unwrap().upgrade() {
+        if let Some(image) = SHARED.lock().upgrade() {
             return image;
         }
         let image = Arc::new(Self::build().await);
-        *SHARED.lock().unwrap() = Arc::downgrade(&image);
+        *SHARED.lock() = Arc::downgrade(&image);
         image
     }
 

@@ -7,7 +7,7 @@ mod fixture;
 mod proxy;
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::ids::TaskId;
@@ -16,12 +16,14 @@ use fixture::{Fixture, api, container, create_image};
 use futures_util::{StreamExt, TryStreamExt};
 use gantry_agent::runtime::docker::{DockerRuntime, container_name, create_body};
 use gantry_agent::runtime::{Resolvers, RunStatus, Runtime, RuntimeError, Signal};
+use parking_lot::Mutex;
 use proxy::Proxy;
 use serde_json::json;
 use spec::app::TASK_LABEL;
 use spec::wire::{LogFile, OpenLog};
 
 use crate::common::{self, launch, log_of, silent, task, text};
+use gantry_agent::runtime::{RuntimeAccess, RuntimeImages, RuntimeUsage};
 
 #[tokio::test]
 async fn an_exited_task_has_its_status_and_logs() {
@@ -297,7 +299,7 @@ async fn an_image_that_cannot_be_pulled_is_an_error() {
     let messages = Arc::new(Mutex::new(Vec::<String>::new()));
     let progress: gantry_agent::runtime::ProgressFn = {
         let messages = Arc::clone(&messages);
-        Arc::new(move |text: &str| messages.lock().unwrap().push(text.to_owned()))
+        Arc::new(move |text: &str| messages.lock().push(text.to_owned()))
     };
     // Docker refuses to pull an image of this name.
     let absent = json!({"container": container("scratch", json!({}))});
@@ -309,7 +311,7 @@ async fn an_image_that_cannot_be_pulled_is_an_error() {
         matches!(&error, RuntimeError::Pull { .. } if error.to_string().contains("cannot pull image scratch")),
         "{error:?}"
     );
-    assert_eq!(messages.lock().unwrap()[0], "pulling image scratch:latest");
+    assert_eq!(messages.lock()[0], "pulling image scratch:latest");
     assert_eq!(fixture.docker.list().await.unwrap(), [], "nothing is left");
 }
 
@@ -320,14 +322,14 @@ async fn a_forced_pull_falls_back_to_a_locally_built_image() {
     let message = Arc::new(Mutex::new(String::new()));
     let progress: gantry_agent::runtime::ProgressFn = {
         let message = Arc::clone(&message);
-        Arc::new(move |text: &str| text.clone_into(&mut message.lock().unwrap()))
+        Arc::new(move |text: &str| text.clone_into(&mut message.lock()))
     };
     let local = task("forced");
     let more = json!({"container": container(&fixture.image.name, forced)});
     let launch = fixture.workload(&local, "exit 0", more);
     fixture.docker.fetch(&launch, &progress).await.expect("the local image");
     fixture.docker.start(&launch, silent()).await.expect("the local image");
-    assert!(message.lock().unwrap().starts_with("using the local image"), "{message:?}");
+    assert!(message.lock().starts_with("using the local image"), "{message:?}");
 }
 
 /// Creates an image of its own, which is small and different from others.

@@ -7,6 +7,7 @@ use spec::wire::exec::TerminalSize;
 
 use crate::common::{command_in, copies_input, eventually, finished, read_until, silent};
 use crate::process::fixture::{Fixture, is_alive, pid_in};
+use gantry_agent::runtime::RuntimeAccess;
 
 #[tokio::test]
 async fn a_command_has_the_environment_and_the_rights_of_its_task() {

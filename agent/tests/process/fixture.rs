@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use spec::wire::LogFile;
 
 use crate::common::{self, SHIM, eventually, launch, log_of, silent, task, text};
+use gantry_agent::runtime::RuntimeAccess;
 
 /// The host ports for tasks.
 pub const PORTS: (u16, u16) = (21_900, 21_999);
@@ -22,7 +23,7 @@ pub struct Fixture {
     pub process: ProcessRuntime,
     sandboxes: Sandboxes,
     pub data: tempfile::TempDir,
-    tasks: std::sync::Mutex<Vec<TaskId>>,
+    tasks: parking_lot::Mutex<Vec<TaskId>>,
 }
 
 impl Fixture {
@@ -38,13 +39,13 @@ impl Fixture {
             process: open(data.path()),
             sandboxes: Sandboxes::open(data.path()).unwrap(),
             data,
-            tasks: std::sync::Mutex::default(),
+            tasks: parking_lot::Mutex::default(),
         }
     }
 
     pub fn prepare(&self, name: &str, fields: Value) -> LaunchSpec {
         let task = task(name);
-        self.tasks.lock().unwrap().push(task.clone());
+        self.tasks.lock().push(task.clone());
         let users = FetchUsers::of_process(fields.get("user").and_then(Value::as_str)).unwrap();
         let sandbox = self.sandboxes.new_path(&task, fields.get("user").is_some());
         self.sandboxes.create(&sandbox, users.owner.as_ref()).unwrap();
@@ -83,7 +84,7 @@ impl Fixture {
 impl Drop for Fixture {
     /// Kills the tasks without the runtime's own `remove`, because the tests are about that.
     fn drop(&mut self) {
-        for task in self.tasks.lock().unwrap().iter() {
+        for task in self.tasks.lock().iter() {
             let group = Cgroup::new(cgroup_name(task));
             group.kill_all();
             group.remove();

@@ -17,6 +17,7 @@ use serde_json::json;
 
 use crate::common::{command_in, eventually, silent};
 use crate::process::fixture::{Fixture, is_alive, pid_in};
+use gantry_agent::runtime::RuntimeAccess;
 
 const USER: u32 = 54_321;
 

@@ -11,7 +11,7 @@ use std::ffi::CString;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use fixture::{Fixture, PORTS, is_alive, open, pid_in};
@@ -20,6 +20,7 @@ use gantry_agent::runtime::cgroup::{Cgroup, CgroupLimits};
 use gantry_agent::runtime::process::cgroup_name;
 use gantry_agent::runtime::process::task_dir::{self, STARTED_FILE, StartedProcess};
 use gantry_agent::runtime::{Exit, LaunchSpec, RunStatus, Runtime, RuntimeError, Signal};
+use parking_lot::Mutex;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount};
 use rustix::process::{Resource, getrlimit};
@@ -30,6 +31,7 @@ use spec::wire::LogFile;
 use system::open_files;
 
 use crate::common::{self, eventually, log_of, silent, text, usage_during};
+use gantry_agent::runtime::{RuntimeAccess, RuntimeUsage};
 
 #[tokio::test]
 async fn an_exited_task_has_its_status_and_logs() {
@@ -727,13 +729,13 @@ async fn agent_without_rights() {
     let messages = Arc::new(Mutex::new(Vec::<String>::new()));
     let progress: gantry_agent::runtime::ProgressFn = {
         let messages = Arc::clone(&messages);
-        Arc::new(move |text: &str| messages.lock().unwrap().push(text.to_owned()))
+        Arc::new(move |text: &str| messages.lock().push(text.to_owned()))
     };
     let escape = "setsid sh -c 'echo $$ > child; exec sleep 600' & while :; do :; done";
     let mut launch = fixture.prepare("plain", json!({ "cmd": escape }));
     launch.resolvers.host = "127.0.0.77".parse().ok();
     process.start(&launch, Arc::clone(&progress)).await.unwrap();
-    assert!(messages.lock().unwrap()[0].contains("without CPU and memory limits"));
+    assert!(messages.lock()[0].contains("without CPU and memory limits"));
     let child = pid_in(fixture.sandbox(&launch.task).join("child")).await;
 
     let measured = usage_during(process, &launch.task, Duration::from_millis(500)).await;
@@ -769,5 +771,5 @@ async fn agent_without_rights() {
     Arc::make_mut(&mut root.app).user = Some("root".to_owned());
     let error = process.start(&root, progress).await.unwrap_err();
     assert!(error.to_string().contains("root"), "{error}");
-    assert_eq!(messages.lock().unwrap().len(), 1, "warned once");
+    assert_eq!(messages.lock().len(), 1, "warned once");
 }

@@ -14,6 +14,7 @@ use spec::wire::LogFile;
 
 use crate::common::{SHIM, log_of, silent, this_program};
 use crate::process::fixture::Fixture;
+use gantry_agent::runtime::RuntimeAccess;
 
 const NOBODY: u32 = 65_534;
 

@@ -58,7 +58,11 @@ impl FakeMaster {
 
     /// Waits for an agent whose registration matches, and accepts it as the leader of this term. An agent leaves a master
     /// that has not answered for a second, which happens on a busy machine. Then it comes again.
-    pub async fn join_when(&self, wanted: impl Fn(&Hello) -> bool, (term, index): (u64, u64)) -> AgentPeer {
+    pub(crate) async fn join_when(
+        &self,
+        wanted: impl Fn(&Hello) -> bool,
+        (term, index): (u64, u64),
+    ) -> AgentPeer {
         loop {
             let mut peer = self.accept_until(&wanted).await;
             peer.send(welcome(1, term, index)).await;
@@ -69,7 +73,7 @@ impl FakeMaster {
     }
 
     /// Sends this answer to every agent that registers, as often as it comes.
-    pub async fn turn_away(&self, answer: MasterMessage) -> Infallible {
+    pub(crate) async fn turn_away(&self, answer: MasterMessage) -> Infallible {
         loop {
             let mut peer = self.accept().await;
             peer.send(answer.clone()).await;
@@ -83,7 +87,7 @@ impl FakeMaster {
     }
 
     /// Waits for a connection whose registration matches; others are closed.
-    pub async fn accept_until(&self, wanted: impl Fn(&Hello) -> bool) -> AgentPeer {
+    pub(crate) async fn accept_until(&self, wanted: impl Fn(&Hello) -> bool) -> AgentPeer {
         let accepting = async {
             loop {
                 if let Some(peer) = self.accept_one().await.filter(|peer| wanted(&peer.hello)) {
@@ -95,7 +99,7 @@ impl FakeMaster {
     }
 
     /// Waits for a connection that asks for the leader, and sends this answer.
-    pub async fn answer_find_leader(&self, answer: MasterMessage) {
+    pub(crate) async fn answer_find_leader(&self, answer: MasterMessage) {
         let (mut stream, message) =
             tokio::time::timeout(PATIENCE, self.open()).await.expect("no agent has asked for the leader");
         assert_eq!(message, Some(AgentMessage::FindLeader));
@@ -111,7 +115,7 @@ impl FakeMaster {
         let codec = LengthDelimitedCodec::builder().max_frame_length(FRAME_BYTES_MAX).new_codec();
         let mut stream = Framed::new(stream, codec);
         let frame = stream.next().await.and_then(Result::ok);
-        let message = frame.map(|frame| AgentMessage::decode(&frame, VERSION).unwrap());
+        let message = frame.map(|frame| AgentMessage::decode(&frame).unwrap());
         (stream, message)
     }
 
@@ -124,7 +128,7 @@ impl FakeMaster {
 }
 
 async fn send(stream: &mut Frames, message: MasterMessage) {
-    stream.send(Bytes::from(message.encode(VERSION).unwrap())).await.unwrap();
+    stream.send(Bytes::from(message.encode().unwrap())).await.unwrap();
 }
 
 /// Accepts a registration, as the leader of this term in the cluster with this number.
@@ -147,14 +151,14 @@ impl AgentPeer {
 
     /// Sends a message, unless the agent has left.
     async fn try_send(&mut self, message: MasterMessage) {
-        let _has_left = self.stream.send(Bytes::from(message.encode(VERSION).unwrap())).await;
+        let _has_left = self.stream.send(Bytes::from(message.encode().unwrap())).await;
     }
 
     /// Receives a message; `None` if the agent has closed the connection.
     async fn receive(&mut self) -> Option<AgentMessage> {
         let frame = tokio::time::timeout(PATIENCE, self.stream.next()).await;
         let frame = frame.expect("no message from the agent").and_then(Result::ok)?;
-        Some(AgentMessage::decode(&frame, VERSION).unwrap())
+        Some(AgentMessage::decode(&frame).unwrap())
     }
 
     /// Waits until the agent has received all messages; returns whether it is still connected.

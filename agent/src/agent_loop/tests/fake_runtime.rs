@@ -1,14 +1,15 @@
 //! A fake runtime whose tasks outlive the agent, as containers do.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use spec::task::runtime::RuntimeKind;
 use spec::wire::exec::TerminalSize;
 use spec::wire::{LogFile, OpenExec, OpenLog, ResourceUsage};
@@ -18,6 +19,7 @@ use crate::task::{
     ExecInput, ExecOutput, ExecSession, Exit, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus,
     Runtime, RuntimeError, Signal,
 };
+use crate::task::{RuntimeAccess, RuntimeImages, RuntimeNetworks, RuntimeUsage};
 
 #[derive(Debug, Default)]
 pub(super) struct FakeRuntime {
@@ -84,15 +86,15 @@ impl FakeRuntime {
 
     /// Adds a task that runs.
     pub(super) fn add(&self, task: &TaskId) {
-        self.tasks.lock().unwrap().insert(task.clone(), watch::Sender::new(None));
+        self.tasks.lock().insert(task.clone(), watch::Sender::new(None));
     }
 
     pub(super) fn end(&self, task: &TaskId, exit: Exit) {
-        self.tasks.lock().unwrap()[task].send_replace(Some(exit));
+        self.tasks.lock()[task].send_replace(Some(exit));
     }
 
     pub(super) fn has(&self, task: &TaskId) -> bool {
-        self.tasks.lock().unwrap().contains_key(task)
+        self.tasks.lock().contains_key(task)
     }
 
     pub(super) fn launches(&self) -> usize {
@@ -106,7 +108,7 @@ impl FakeRuntime {
 
     /// The last launch.
     pub(super) fn last(&self) -> Option<LaunchSpec> {
-        self.last.lock().unwrap().clone()
+        self.last.lock().clone()
     }
 
     /// Number of commands that run.
@@ -115,11 +117,11 @@ impl FakeRuntime {
     }
 
     pub(super) async fn until_empty(&self) {
-        self.until(|fake| fake.tasks.lock().unwrap().is_empty()).await;
+        self.until(|fake| fake.tasks.lock().is_empty()).await;
     }
 
     pub(super) async fn until_only(&self, task: &TaskId) {
-        self.until(|fake| fake.tasks.lock().unwrap().keys().eq([task])).await;
+        self.until(|fake| fake.tasks.lock().keys().eq([task])).await;
     }
 
     pub(super) async fn until(&self, reached: impl Fn(&Self) -> bool) {
@@ -161,24 +163,14 @@ impl Runtime for FakeRuntime {
         if self.lists.fetch_add(1, Ordering::SeqCst) < self.unfinished_lists {
             std::future::pending::<()>().await;
         }
-        let tasks = self.tasks.lock().unwrap();
+        let tasks = self.tasks.lock();
         Ok(tasks.iter().map(|(task, exit)| Self::found(task, exit.borrow().clone())).collect())
-    }
-
-    /// Fails like a registry that wants a login if the file is missing that the label `login` names.
-    async fn fetch(&self, launch: &LaunchSpec, _: &ProgressFn) -> Result<(), RuntimeError> {
-        match launch.app.labels.get("login") {
-            Some(login) if !launch.sandbox.join(login).exists() => {
-                Err(RuntimeError::Failed("authentication required".to_owned()))
-            }
-            _ => Ok(()),
-        }
     }
 
     async fn start(&self, launch: &LaunchSpec, _: ProgressFn) -> Result<ObservedTask, RuntimeError> {
         assert!(launch.sandbox.is_dir() && launch.env.contains_key("MESOS_TASK_ID"));
         self.launches.fetch_add(1, Ordering::SeqCst);
-        *self.last.lock().unwrap() = Some(launch.clone());
+        *self.last.lock() = Some(launch.clone());
         if self.hangs {
             std::future::pending::<()>().await;
         }
@@ -188,7 +180,7 @@ impl Runtime for FakeRuntime {
 
     async fn wait(&self, task: &TaskId) -> Result<Exit, RuntimeError> {
         let mut exits = {
-            let tasks = self.tasks.lock().unwrap();
+            let tasks = self.tasks.lock();
             tasks.get(task).ok_or(RuntimeError::NotFound)?.subscribe()
         };
         let exit = exits.wait_for(Option::is_some).await.map_err(|_| RuntimeError::NotFound)?;
@@ -205,22 +197,43 @@ impl Runtime for FakeRuntime {
             Signal::Term => 143,
             Signal::Kill => 137,
         };
-        let tasks = self.tasks.lock().unwrap();
+        let tasks = self.tasks.lock();
         let exit = tasks.get(task).ok_or(RuntimeError::NotFound)?;
         exit.send_replace(Some(Exit { code: Some(code), ..Exit::default() }));
         Ok(())
     }
 
     async fn remove(&self, task: &TaskId) -> Result<(), RuntimeError> {
-        self.tasks.lock().unwrap().remove(task);
+        self.tasks.lock().remove(task);
         Ok(())
     }
+}
 
+#[async_trait]
+impl RuntimeImages for FakeRuntime {
+    /// Fails like a registry that wants a login if the file is missing that the label `login` names.
+    async fn fetch(&self, launch: &LaunchSpec, _: &ProgressFn) -> Result<(), RuntimeError> {
+        match launch.app.labels.get("login") {
+            Some(login) if !launch.sandbox.join(login).exists() => {
+                Err(RuntimeError::Failed("authentication required".to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl RuntimeNetworks for FakeRuntime {}
+
+#[async_trait]
+impl RuntimeUsage for FakeRuntime {
     async fn usage(&self, tasks: &[TaskId]) -> Vec<(TaskId, ResourceUsage)> {
         let used = ResourceUsage { cpus_milli: 250, mem_bytes: 1 << 20 };
         tasks.iter().map(|task| (task.clone(), used)).collect()
     }
+}
 
+#[async_trait]
+impl RuntimeAccess for FakeRuntime {
     async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError> {
         if self.hangs {
             std::future::pending::<()>().await;

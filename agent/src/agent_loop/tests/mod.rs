@@ -404,6 +404,7 @@ fn probe_spec(action: ProbeAction) -> ProbeSpec {
         timeout: Duration::from_secs(20),
         forwarded_to: None,
         if_refused: None,
+        shared_port: None,
         action,
     }
 }

@@ -48,6 +48,8 @@ pub struct ProbeSpec {
     pub forwarded_to: Option<ContainerPort>,
     /// What to say when the connection is refused, if the task has this port of its machine.
     pub if_refused: Option<String>,
+    /// The port of the machine that the check names by its number, where another task may answer.
+    pub shared_port: Option<u16>,
     /// What each probe does.
     pub action: ProbeAction,
 }
@@ -118,7 +120,7 @@ impl HttpProbe {
 }
 
 /// The probes for all checks of a task; `agent` is the agent's address.
-pub fn probe_specs(target: &CheckTarget, agent: IpAddr) -> Vec<ProbeSpec> {
+pub(crate) fn probe_specs(target: &CheckTarget, agent: IpAddr) -> Vec<ProbeSpec> {
     let endpoints = TaskEndpoints {
         agent,
         target,
@@ -220,6 +222,14 @@ impl TaskEndpoints<'_> {
         ))
     }
 
+    /// Returns the port of a probe if that is in the network of the machine, and was not given to the task.
+    fn shared_port(&self, probe: &ProbeAction) -> Option<u16> {
+        let (port, app) = (probe.target()?.port(), &self.target.app);
+        // Of several containers, another one may listen.
+        let is_alone = !app.template().is_composite();
+        (app.is_host_mode() && is_alone && !self.target.host_ports.contains(&port)).then_some(port)
+    }
+
     /// Returns the hosts for which the load balancer sends requests to the task.
     fn route_hosts(&self) -> Vec<String> {
         let mut hosts = Vec::new();
@@ -260,6 +270,7 @@ fn health_spec(key: CheckKey, check: &HealthCheck, endpoints: &TaskEndpoints<'_>
         timeout: timeout(check.timeout_seconds),
         forwarded_to: endpoints.forwarded_to(&action),
         if_refused: endpoints.if_refused(&action),
+        shared_port: endpoints.shared_port(&action),
         action,
     }
 }
@@ -309,6 +320,7 @@ fn readiness_spec(index: u32, check: &ReadinessCheck, endpoints: &TaskEndpoints<
         timeout: timeout(check.timeout_seconds),
         forwarded_to: endpoints.forwarded_to(&action),
         if_refused: endpoints.if_refused(&action),
+        shared_port: None,
         action,
     }
 }
@@ -327,6 +339,7 @@ fn port_spec(index: usize, endpoints: &TaskEndpoints<'_>) -> ProbeSpec {
         timeout: PORT_TIMEOUT,
         forwarded_to: endpoints.forwarded_to(&action),
         if_refused: None,
+        shared_port: None,
         action,
     }
 }

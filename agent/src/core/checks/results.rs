@@ -3,7 +3,7 @@
 //! Rules of marathon.md section 5.4: failures are not counted until a probe has succeeded or the grace period
 //! since the start of the task is over. A task is alive if the last success is later than the last failure.
 //! Reported are changes of `alive`, every counted failure, and every new cause of an uncounted one, so that
-//! users see at once why a task is not healthy yet. Other results are reported every [`REPORT_MILLIS`], since
+//! users see at once why a task is not healthy yet. Other results are reported every `REPORT_MILLIS`, since
 //! each report is written to the log of the masters. For the same reason results of several checks share reports
 //! ([`pause_millis`]), unless they change the [`verdict`].
 
@@ -21,7 +21,7 @@ pub(super) const CAUSE_CHARS_MAX: usize = 256;
 const BODY_CHARS_MAX: usize = 2048;
 
 /// Longest time that results of checks stay unreported, if the task has none to report at once.
-pub const REPORT_MILLIS: u64 = 10 * 60 * 1000;
+pub(crate) const REPORT_MILLIS: u64 = 10 * 60 * 1000;
 
 /// Returns the shortest time between two reports of a task that do not change its [`verdict`]. Each report has the results of all
 /// checks, so the time grows with their number.
@@ -47,7 +47,7 @@ pub fn verdict(report: &TaskReport, app: &App) -> [bool; 4] {
 
 /// Applies one result of a health check. `report` is `None` before the first result. Returns whether the
 /// change has to be reported.
-pub fn note_health(
+pub(crate) fn note_health(
     report: &mut Option<HealthReport>,
     index: u32,
     check: &HealthCheck,
@@ -107,7 +107,7 @@ fn without_numbers(cause: &str) -> (&str, String) {
 
 /// Applies one result of a readiness check; returns whether the change has to be reported. After the first
 /// success the check stays ready.
-pub fn note_readiness(
+pub(crate) fn note_readiness(
     report: &mut Option<ReadinessReport>,
     check: &ReadinessCheck,
     result: &ProbeResult,

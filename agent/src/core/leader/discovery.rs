@@ -34,7 +34,7 @@ pub struct ConnectAttempt {
 
 /// The state of the search for the leader, including what earlier searches learned.
 #[derive(Debug)]
-pub struct LeaderDiscovery {
+pub(crate) struct LeaderDiscovery {
     /// Masters from the command line; always tried.
     configured: Vec<SocketAddr>,
     /// Masters that the leader sent.
@@ -118,14 +118,20 @@ impl LeaderDiscovery {
     }
 
     /// Records that a master could not be reached or gave no useful answer.
-    pub fn on_failure(&mut self, master: SocketAddr) {
+    pub(crate) fn on_failure(&mut self, master: SocketAddr) {
         self.named_leaders.insert(master, None);
     }
 
     /// Records which leader a master named, and tries that one next. The answer is outdated if its term is
     /// lower than `obeyed`, the highest term that the agent has obeyed, or if it names the lost leader in the
     /// term of its loss.
-    pub fn on_redirect(&mut self, master: SocketAddr, leader: Option<SocketAddr>, term: u64, obeyed: u64) {
+    pub(crate) fn on_redirect(
+        &mut self,
+        master: SocketAddr,
+        leader: Option<SocketAddr>,
+        term: u64,
+        obeyed: u64,
+    ) {
         self.named_leaders.insert(master, leader);
         let is_lost =
             |leader| self.lost_leader.is_some_and(|(lost, lost_term)| lost == leader && term <= lost_term);
@@ -149,7 +155,7 @@ impl LeaderDiscovery {
 
     /// The reason to give up: every master was asked, and each either refused the agent or named a leader
     /// that did.
-    pub fn refused_by_all(&self) -> Option<&String> {
+    pub(crate) fn refused_by_all(&self) -> Option<&String> {
         let named_refusing =
             |named: &Option<SocketAddr>| named.is_some_and(|leader| self.refusals.contains_key(&leader));
         let all = self.untried.is_empty() && self.named_leaders.values().all(named_refusing);
@@ -158,7 +164,7 @@ impl LeaderDiscovery {
 
     /// Starts a new search after the session with the leader of `term` ended. There is no delay if the
     /// session `lasted` long enough; sessions that end again and again are followed by growing delays.
-    pub fn on_session_lost(&mut self, leader: SocketAddr, term: u64, lasted: Duration) {
+    pub(crate) fn on_session_lost(&mut self, leader: SocketAddr, term: u64, lasted: Duration) {
         self.failed_rounds =
             if lasted >= STABLE_SESSION_MIN { 0 } else { self.failed_rounds.saturating_add(1) };
         self.lost_leader = Some((leader, term));
@@ -166,14 +172,14 @@ impl LeaderDiscovery {
     }
 
     /// Tries the same master again at once, for a new registration.
-    pub fn retry_master(&mut self, master: SocketAddr) {
+    pub(crate) fn retry_master(&mut self, master: SocketAddr) {
         self.failed_rounds = 0;
         self.begin_round();
         self.try_next(master);
     }
 
     /// Starts a new search with the leader of a later term.
-    pub fn on_leader_changed(&mut self, from: SocketAddr, term: u64, to: SocketAddr) {
+    pub(crate) fn on_leader_changed(&mut self, from: SocketAddr, term: u64, to: SocketAddr) {
         self.on_session_lost(from, term, STABLE_SESSION_MIN);
         self.try_next(to);
     }

@@ -126,7 +126,7 @@ impl Heartbeat {
 }
 
 /// The latest point of the grid that is not after `at`.
-pub fn on_grid(at: Duration) -> Duration {
+pub(crate) fn on_grid(at: Duration) -> Duration {
     let millis = u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
     Duration::from_millis(millis - millis % GRID_MILLIS)
 }

@@ -2,10 +2,10 @@
 //! passed in as time since the start of the machine. This time goes on while the machine sleeps, and a restarted agent can
 //! continue with it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::time::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use spec::app::UnreachableStrategy;
 use spec::wire::{AGENT_HEARTBEAT_MILLIS, AgentMessage, MasterMessage};
 
@@ -45,7 +45,7 @@ impl LeaderContact {
     }
 
     fn lock(&self) -> MutexGuard<'_, ContactTimes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the first message of a connection.

@@ -15,7 +15,7 @@ const REPORT_INTERVALS_MILLIS: [u64; 2] = [10_000, 60_000];
 
 /// What the search for a leader has yielded so far.
 #[derive(Debug, Default)]
-pub struct SearchReport {
+pub(crate) struct SearchReport {
     /// When the next report is due; `None` while there is no search.
     due: Option<Timestamp>,
     is_reported: bool,
@@ -34,7 +34,7 @@ impl SearchReport {
     }
 
     /// Records why there is no session with a master.
-    pub fn on_failure(&mut self, master: SocketAddr, reason: String) {
+    pub(crate) fn on_failure(&mut self, master: SocketAddr, reason: String) {
         self.failures.insert(master, reason);
     }
 

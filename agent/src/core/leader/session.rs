@@ -169,12 +169,12 @@ impl LeaderSession {
 
     /// Whether the id of a new agent is not on disk yet. Until then the agent sends nothing more, because masters take a
     /// further message as a sign that the agent will come back with this id. So it should take no further messages either.
-    pub fn awaits_id(&self) -> bool {
+    pub(crate) fn awaits_id(&self) -> bool {
         self.identity.agent_id.is_some() && self.saved.agent_id.is_none()
     }
 
     /// The usage that the leader already knows; `None` without a session.
-    pub fn sent_usage(&mut self) -> Option<&mut SentUsage> {
+    pub(crate) fn sent_usage(&mut self) -> Option<&mut SentUsage> {
         match &mut self.stage {
             SessionStage::Open { usage, .. } => Some(usage),
             _ => None,
@@ -434,7 +434,7 @@ impl LeaderSession {
     }
 
     /// Replaces the available runtimes after one has become available; the agent registers again with the same master.
-    pub fn on_runtime_available(&mut self, runtimes: Runtimes) -> Vec<Effect> {
+    pub(crate) fn on_runtime_available(&mut self, runtimes: Runtimes) -> Vec<Effect> {
         self.identity.has_docker |= runtimes.docker.is_none();
         self.info.runtimes = runtimes;
         if matches!(self.stage, SessionStage::Connecting) {
@@ -493,7 +493,7 @@ impl LeaderSession {
                 break;
             }
             self.last_reported = report.seq;
-            reports.push(report.clone());
+            reports.push(core.without_passwords(report.clone()));
         }
         (!reports.is_empty()).then_some(AgentMessage::Reports(reports))
     }
@@ -532,6 +532,7 @@ mod tests {
         let info = AgentInfo {
             key: None,
             architectures: Vec::new(),
+            recorded_protocol: 0,
             outside: Default::default(),
             hostname: "a".to_owned(),
             ip: [192, 0, 2, 9].into(),

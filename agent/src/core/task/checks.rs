@@ -1,6 +1,5 @@
 //! Starts the checks of a running task, and applies their results to its report (`checks::results` counts them). Pure.
 
-use base::cold::ColdSort;
 use base::time::Timestamp;
 use spec::app::{App, PrimaryCheck};
 use spec::task::agent_text;
@@ -168,7 +167,7 @@ impl LocalTask {
         let mut report = position.map(|index| reports.remove(index));
         let changed = results::note_health(&mut report, index, check, since, result, now);
         reports.extend(report);
-        reports.cold_sort_by_key(|report| report.check);
+        reports.sort_by_key(|report| report.check);
         changed
     }
 
@@ -181,7 +180,7 @@ impl LocalTask {
         let mut report = position.map(|index| reports.remove(index));
         let changed = results::note_readiness(&mut report, check, result);
         reports.extend(report);
-        reports.cold_sort_by(|a, b| a.name.cmp(&b.name));
+        reports.sort_by(|a, b| a.name.cmp(&b.name));
         changed
     }
 }

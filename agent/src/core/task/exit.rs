@@ -13,7 +13,7 @@ const SIGNAL_MAX: i32 = 64;
 
 /// The final state and message of a task that exited. `kill_reason`: why the leader had asked for its end, if it had; empty if it
 /// has not said why.
-pub fn exit_outcome(exit: &Exit, kill_reason: Option<&str>) -> (TaskState, String) {
+pub(crate) fn exit_outcome(exit: &Exit, kill_reason: Option<&str>) -> (TaskState, String) {
     if let Some(reason) = kill_reason {
         let reason = if reason.is_empty() { "on request" } else { reason };
         return (TaskState::Killed, truncate_message(&format!("Killed {reason}: {}", exit_message(exit))));
@@ -24,7 +24,7 @@ pub fn exit_outcome(exit: &Exit, kill_reason: Option<&str>) -> (TaskState, Strin
 
 /// Describes how a task ended: with the runtime's message if it has one, else with words that are the same for
 /// all runtimes.
-pub fn exit_message(exit: &Exit) -> String {
+pub(crate) fn exit_message(exit: &Exit) -> String {
     match exit.code {
         _ if exit.out_of_memory => "Memory limit exceeded".to_owned(),
         _ if !exit.message.trim().is_empty() => exit.message.trim().to_owned(),
@@ -37,7 +37,7 @@ pub fn exit_message(exit: &Exit) -> String {
 }
 
 /// The message, truncated to the length that reports keep.
-pub fn truncate_message(message: &str) -> String {
+pub(crate) fn truncate_message(message: &str) -> String {
     message.chars().take(MESSAGE_CHARS_MAX).collect()
 }
 

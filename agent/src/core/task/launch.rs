@@ -169,6 +169,10 @@ impl LocalTask {
             }
             (Phase::Launching, error) => {
                 self.report.fault = error.fault();
+                // Without an exit, the masters would give up the volumes to which the container and its hook have written.
+                if matches!(error, RuntimeError::HookFailed(_)) {
+                    self.report.exit = Some(spec::wire::TaskExit { code: None, out_of_memory: false });
+                }
                 self.end(TaskState::Failed, &error.to_string(), cx.now, cx);
             }
             _ => {}

@@ -310,6 +310,10 @@ impl LocalTask {
     }
 
     /// Whether the task has ended, from this agent's point of view.
+    pub(super) fn may_have_processes(&self) -> bool {
+        matches!(self.phase, Phase::Unknown | Phase::Running | Phase::Stopping | Phase::Killing)
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.phase, Phase::Ending | Phase::Ended | Phase::Removing | Phase::Removed)
     }

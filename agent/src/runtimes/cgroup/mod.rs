@@ -10,9 +10,11 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Mutex, Once, PoisonError};
+use std::sync::{LazyLock, Once};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 pub use limits::CgroupLimits;
 
@@ -66,7 +68,7 @@ static TASK_PARENT: Mutex<&str> = Mutex::new(TASK_PARENTS[0]);
 /// the Engine has the systemd driver. In cgroup v1, systemd removes groups that it does not know from its slices.
 pub(super) fn join_containers(by_systemd: bool) {
     let [own, cgroupfs, systemd] = TASK_PARENTS;
-    *TASK_PARENT.lock().unwrap_or_else(PoisonError::into_inner) = match (by_systemd, *VERSION) {
+    *TASK_PARENT.lock() = match (by_systemd, *VERSION) {
         (false, _) => cgroupfs,
         (true, CgroupVersion::V2) => systemd,
         (true, CgroupVersion::V1) => own,
@@ -78,18 +80,18 @@ pub(super) fn task_group_name(key: &str) -> String {
     let name =
         |parent: &str| format!("{parent}/{}{key}", if parent == TASK_PARENTS[0] { "" } else { "gantry-" });
     let existing = TASK_PARENTS.into_iter().map(name).find(|name| Cgroup::new(name).exists());
-    existing.unwrap_or_else(|| name(*TASK_PARENT.lock().unwrap_or_else(PoisonError::into_inner)))
+    existing.unwrap_or_else(|| name(*TASK_PARENT.lock()))
 }
 
 /// Returns the ranges of ports on which the last task that was launched may listen only if it has the port; nothing if the kernel
 /// refuses no port.
 pub fn reserved_ports() -> Vec<(u16, u16)> {
-    RESERVED_PORTS.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    RESERVED_PORTS.lock().clone()
 }
 
 /// Returns how many processes and threads one task may have: half of what there can be when this is first called, so that a
 /// task which forks without end leaves some for others. `None` if the kernel does not say it.
-pub fn task_processes_max() -> Option<u64> {
+pub(crate) fn task_processes_max() -> Option<u64> {
     static MAX: LazyLock<Option<u64>> = LazyLock::new(|| {
         let limit = |file: &&str| parse::parse_number(&fs::read_to_string(file).ok()?);
         PROCESS_LIMIT_FILES.iter().filter_map(limit).min().map(|count| count / 2)
@@ -136,6 +138,13 @@ impl Cgroup {
         self.make(limits).inspect_err(|_| self.remove())
     }
 
+    /// Creates a group that limits nothing, for a machine whose controllers are not to be had. The firewall still knows a task by it.
+    pub(crate) fn create_without_limits(&self) {
+        if self.version == CgroupVersion::V2 && rustix::process::geteuid().is_root() {
+            let _read_only = self.make_directories();
+        }
+    }
+
     fn make(&self, limits: &CgroupLimits) -> io::Result<()> {
         if self.version == CgroupVersion::V2 {
             enable_controllers(Path::new(&self.name))?;
@@ -165,12 +174,17 @@ impl Cgroup {
         let attach = |group: fs::File| port_filter::attach(&group, &port_filter::program(reserved, own));
         match self.open_unified().and_then(attach) {
             Ok(()) => {
-                *RESERVED_PORTS.lock().unwrap_or_else(PoisonError::into_inner) = reserved.to_vec();
+                *RESERVED_PORTS.lock() = reserved.to_vec();
             }
             Err(error) => {
                 WARNED.call_once(|| tracing::warn!(%error, "tasks cannot be kept off host ports of others"));
             }
         }
+    }
+
+    /// Returns the number by which the kernel's packet filter knows the group; `None` if it is not in the hierarchy of v2.
+    pub(crate) fn id(&self) -> Option<u64> {
+        fs::metadata(self.directory("unified")).ok().map(|found| found.ino())
     }
 
     /// Opens the group's directory in the hierarchy of v2. Beside those of v1 there is one if systemd or an administrator
@@ -264,7 +278,7 @@ impl Cgroup {
 
     /// Number of processes in the group that the kernel has killed for exceeding the memory limit. The exit
     /// status does not show this, because a shell survives when the kernel kills its child.
-    pub fn oom_kills(&self) -> u32 {
+    pub(crate) fn oom_kills(&self) -> u32 {
         let file = match self.version {
             CgroupVersion::V1 => "memory.oom_control",
             CgroupVersion::V2 => "memory.events",
@@ -274,12 +288,12 @@ impl Cgroup {
     }
 
     /// Returns how many processes and threads the group has; 0 if that is not known.
-    pub fn process_count(&self) -> u64 {
+    pub(crate) fn process_count(&self) -> u64 {
         self.read("pids", "pids.current").and_then(|text| parse::parse_number(&text)).unwrap_or_default()
     }
 
     /// Returns how many processes and threads the group may have, if the kernel has refused it further ones.
-    pub fn exceeded_processes(&self) -> Option<u64> {
+    pub(crate) fn exceeded_processes(&self) -> Option<u64> {
         let refused = self.read("pids", "pids.events").and_then(|text| parse::parse_field(&text, "max"));
         refused.filter(|count| *count > 0)?;
         parse::parse_number(&self.read("pids", "pids.max")?)

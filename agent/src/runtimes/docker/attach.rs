@@ -4,11 +4,12 @@
 //! a replacement of the task runs the program again.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::ids::TaskId;
 use bollard::models::ContainerCreateBody;
+use parking_lot::Mutex;
 use spec::wire::OpenExec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -36,7 +37,7 @@ pub(super) struct AttachingClients(Arc<Mutex<HashMap<TaskId, oneshot::Sender<Hel
 impl AttachingClients {
     fn add(&self, task: &TaskId) -> oneshot::Receiver<HeldContainer> {
         let (sender, receiver) = oneshot::channel();
-        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.0.lock();
         clients.retain(|_, client| !client.is_closed());
         clients.entry(task.clone()).or_insert(sender);
         receiver
@@ -46,7 +47,7 @@ impl AttachingClients {
     async fn offer(&self, task: &TaskId, id: &str, has_terminal: bool) -> Result<(), RuntimeError> {
         let deadline = Instant::now() + CLIENT_TIMEOUT;
         while Instant::now() < deadline {
-            let client = self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(task);
+            let client = self.0.lock().remove(task);
             let (start, may_start) = oneshot::channel();
             let held = HeldContainer { id: id.to_owned(), has_terminal, start };
             if client.is_some_and(|client| client.send(held).is_ok()) && may_start.await.is_ok() {

@@ -21,7 +21,8 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::create::host;
-use super::{DockerRuntime, errors, parts, task_of};
+use super::lifecycle::task_of;
+use super::{DockerRuntime, errors, parts};
 use crate::sandbox::ConfinedDir;
 use crate::task::{CLUSTER_BRIDGE, ContainerNetwork, LaunchSpec, RuntimeError};
 
@@ -338,20 +339,21 @@ mod tests {
                 labels[ROUTED_LABEL] = json!("true");
             }
             let network = json!({"Labels": labels, "Containers": containers, "Options": {GATEWAY_MODE: "nat-unprotected"}});
-            let (dir, changes) = (tempfile::tempdir().unwrap(), Arc::new(std::sync::Mutex::new(Vec::new())));
+            let (dir, changes) =
+                (tempfile::tempdir().unwrap(), Arc::new(parking_lot::Mutex::new(Vec::new())));
             let noted = changes.clone();
             let socket =
                 fake_engine::serve(dir.path(), move |request| match request.split(' ').next().unwrap() {
                     "get" if request.contains(NETWORK) => (200, network.to_string()),
                     "get" => (200, json!({"ApiVersion": "1.41", "Version": version}).to_string()),
                     method => {
-                        noted.lock().unwrap().push(method.to_owned());
+                        noted.lock().push(method.to_owned());
                         (201, json!({"Id": "new", "Warning": ""}).to_string())
                     }
                 });
             let docker = DockerRuntime::connect(Some(socket), "owner").await.unwrap();
             docker.keep_bridge_network(Uuid::nil(), subnet, 1420).await.unwrap();
-            assert_eq!(*changes.lock().unwrap(), expected, "{version} with {containers}");
+            assert_eq!(*changes.lock(), expected, "{version} with {containers}");
         }
     }
 }

@@ -7,6 +7,7 @@
 
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -30,9 +31,8 @@ use super::engine::AT_AGENT_LABEL;
 use super::transport::{ApiVersion, ContainerEnd};
 use super::workdir::WorkdirSetup;
 use super::{errors, network, usage};
-use crate::runtimes::cgroup::Cgroup;
 use crate::runtimes::memory_kills::SeenKills;
-use crate::task::{Exit, ProgressFn, RunStatus, RuntimeError};
+use crate::task::{Exit, ProgressFn, RunStatus, RuntimeError, TaskGate};
 
 /// Longest time to create a container. It is shorter than the limit of a whole launch, so that the agent knows of a launch
 /// that takes too long whether it has come to the start.
@@ -108,27 +108,40 @@ pub(super) async fn report_if_slow<T>(start: impl Future<Output = T>, progress: 
     start.await
 }
 
-/// The host ports of a container in the machine's network.
+/// What is set up between the creation of a container and its start.
+#[derive(Default)]
 pub(super) struct HostPorts {
+    /// Whether it is in the machine's network.
+    pub(super) is_on_host: bool,
     /// Ranges of the host ports for tasks.
     pub(super) reserved: Vec<(u16, u16)>,
     /// Those on which the container may listen.
     pub(super) own: Vec<u16>,
     /// Whether systemd makes the Engine's control groups.
     pub(super) by_systemd: bool,
+    pub(super) gate: Option<Arc<dyn TaskGate>>,
 }
 
 impl HostPorts {
-    /// Creates the control group of a container before the Engine does, and keeps its processes off the ports of other
-    /// tasks. The Engine and systemd use a group that exists.
-    pub(super) async fn reserve(self, id: &str) -> Cgroup {
-        let cgroup = usage::cgroup(id, self.by_systemd);
+    /// Starts a container behind the firewall. For one in the machine's network, it creates the control group before the Engine
+    /// does, and keeps its processes off the ports of other tasks. The Engine and systemd use a group that exists.
+    pub(super) async fn start(self, api: &bollard::Docker, id: &str) -> Result<(), RuntimeError> {
+        let cgroup = self.is_on_host.then(|| usage::cgroup(id, self.by_systemd));
         let group = cgroup.clone();
-        let reserved = spawn_blocking(move || group.reserve_ports(&self.reserved, &self.own)).await;
-        if let Err(error) = reserved {
-            tracing::warn!(%error, "reserving host ports failed");
+        let admitting = spawn_blocking(move || {
+            group.iter().for_each(|group| group.reserve_ports(&self.reserved, &self.own));
+            self.gate.map_or(Ok(()), |gate| gate.admit(group.and_then(|group| group.id())))
+        });
+        let started = match admitting.await {
+            Ok(Ok(())) => api.start_container(id, None).await.map_err(errors::start_error),
+            Ok(Err(error)) => Err(error),
+            Err(error) => Err(RuntimeError::Failed(error.to_string())),
+        };
+        if let Some(cgroup) = cgroup {
+            // A group with processes stays. This group has none if the container has not started, or is in another group.
+            cgroup.remove();
         }
-        cgroup
+        started
     }
 }
 
@@ -142,14 +155,14 @@ pub(super) struct CreateRequests {
     pub(super) workdir: Option<WorkdirSetup>,
 }
 
-/// Creates and starts a container, and returns its id. `ports` is `None` if it is not in the machine's network. The guard
+/// Creates and starts a container, and returns its id. The guard
 /// is held until this is done, even if the caller has dropped the future, but for at most [`REMOVAL_DELAY_MAX`]. A container
 /// that is created after the caller has dropped the future is removed.
 pub(super) async fn start_container(
     api: &bollard::Docker,
     task: &TaskId,
     requests: CreateRequests,
-    ports: Option<HostPorts>,
+    ports: HostPorts,
     relay: Option<FirstReader>,
     guard: OwnedMutexGuard<()>,
     silence: &mut EngineSilence,
@@ -210,7 +223,7 @@ async fn create_and_start(
     name: &str,
     mut body: ContainerCreateBody,
     workdir: Option<WorkdirSetup>,
-    ports: Option<HostPorts>,
+    ports: HostPorts,
     relay: Option<FirstReader>,
     created: oneshot::Sender<()>,
 ) -> Result<String, RuntimeError> {
@@ -240,19 +253,11 @@ async fn create_and_start(
         discard(api, &id).await;
         return Err(error);
     }
-    let cgroup = match ports {
-        Some(ports) => Some(ports.reserve(&id).await),
-        None => None,
-    };
-    let started = api.start_container(&id, None).await;
+    let started = ports.start(api, &id).await;
     if started.is_err() {
         discard(api, &id).await;
     }
-    if let Some(cgroup) = cgroup {
-        // A group with processes stays. This group has none if the container has not started, or is in another group.
-        cgroup.remove();
-    }
-    started.map(|()| id).map_err(errors::start_error)
+    started.map(|()| id)
 }
 
 /// Creates a container. An existing one with the same name is left over from an earlier launch of the same
@@ -325,6 +330,7 @@ pub(super) struct InspectedContainer {
     pub(super) addresses: Vec<IpAddr>,
     /// The stop signal of the app or the image.
     pub(super) stop_signal: Option<String>,
+    pub(super) hooks: spec::app::Hooks,
     pub(super) cpu_shares: Option<u64>,
 }
 
@@ -335,6 +341,7 @@ pub(super) fn parse_inspected(answer: ContainerInspectResponse) -> InspectedCont
     let settings = answer.network_settings.filter(|_| !is_at_agent);
     InspectedContainer {
         id: answer.id.unwrap_or_default(),
+        hooks: super::hooks::in_labels(config.labels.as_ref()),
         image: config.image.unwrap_or_default(),
         status: status(&state),
         started_at: parse_time(state.started_at.as_deref()),
@@ -490,7 +497,8 @@ fn removed(code: Option<i64>) -> Result<Exit, RuntimeError> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::runtimes::docker::{fake_engine, transport};
@@ -536,7 +544,7 @@ mod tests {
         let seen = removed.clone();
         let socket = fake_engine::serve(dir.path(), move |request| {
             if let Some(path) = request.strip_prefix("delete ") {
-                seen.lock().unwrap().push(path.split('?').next().unwrap_or_default().to_owned());
+                seen.lock().push(path.split('?').next().unwrap_or_default().to_owned());
                 (204, String::new())
             } else if request.contains("/containers/create") {
                 (201, r#"{"Id": "late", "Warnings": []}"#.to_owned())
@@ -548,38 +556,38 @@ mod tests {
         let (created, is_created) = oneshot::channel();
         drop(is_created);
         let body = ContainerCreateBody::default();
-        assert!(create_and_start(&api, "mesos-1", body, None, None, None, created).await.is_err());
-        assert_eq!(*removed.lock().unwrap(), ["/v1.41/containers/late"]);
+        assert!(
+            create_and_start(&api, "mesos-1", body, None, HostPorts::default(), None, created).await.is_err()
+        );
+        assert_eq!(*removed.lock(), ["/v1.41/containers/late"]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_launch_ends_after_15_seconds_without_an_answer() {
         let messages = Arc::new(Mutex::new(Vec::new()));
         let seen = messages.clone();
-        let progress: ProgressFn =
-            Arc::new(move |message: &str| seen.lock().unwrap().push(message.to_owned()));
+        let progress: ProgressFn = Arc::new(move |message: &str| seen.lock().push(message.to_owned()));
         let begun = Instant::now();
         let reason = until_silent(std::future::pending, progress.clone()).await;
         assert_eq!((begun.elapsed().as_secs(), reason.as_str()), (15, "Docker has not answered for 15 s"));
-        assert_eq!(*messages.lock().unwrap(), ["Docker has not answered for 10 s"]);
+        assert_eq!(*messages.lock(), ["Docker has not answered for 10 s"]);
 
-        messages.lock().unwrap().clear();
+        messages.lock().clear();
         let answering = until_silent(|| std::future::ready(true), progress);
         assert!(tokio::time::timeout(Duration::from_secs(600), answering).await.is_err(), "it is only slow");
-        assert!(messages.lock().unwrap().is_empty());
+        assert!(messages.lock().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_container_that_starts_slowly_is_reported_once() {
         let messages = Arc::new(Mutex::new(Vec::new()));
         let seen = messages.clone();
-        let progress: ProgressFn =
-            Arc::new(move |message: &str| seen.lock().unwrap().push(message.to_owned()));
+        let progress: ProgressFn = Arc::new(move |message: &str| seen.lock().push(message.to_owned()));
         report_if_slow(sleep(Duration::from_secs(14)), &progress).await;
-        assert!(messages.lock().unwrap().is_empty());
+        assert!(messages.lock().is_empty());
         report_if_slow(sleep(Duration::from_secs(50)), &progress).await;
         let expected = "Docker answers, but has not started the container within 15 s";
-        assert_eq!(*messages.lock().unwrap(), [expected]);
+        assert_eq!(*messages.lock(), [expected]);
     }
 
     #[tokio::test(start_paused = true)]

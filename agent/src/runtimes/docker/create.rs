@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
-use base::cold::ColdCollect;
 use base::ids::TaskId;
 use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, RestartPolicy, RestartPolicyNameEnum,
@@ -24,7 +23,7 @@ use crate::task::task_key::task_key;
 use crate::task::{LaunchSpec, RuntimeError};
 
 /// The path of the sandbox inside containers, as under Mesos.
-pub const SANDBOX: &str = crate::sandbox::SANDBOX;
+pub(crate) const SANDBOX: &str = crate::sandbox::SANDBOX;
 
 /// The container's name. It follows from the task id, so that the container can be found without a stored id.
 pub fn container_name(task: &TaskId) -> String {
@@ -137,7 +136,7 @@ fn default_log() -> HostConfigLogConfig {
 /// The environment with the container's name added, as in Mesos' Docker executor.
 fn env_list(launch: &LaunchSpec) -> Vec<String> {
     let mut env: BTreeMap<&str, &str> =
-        launch.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).cold_collect();
+        launch.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let name = container_name(&launch.task);
     env.insert("MESOS_CONTAINER_NAME", &name);
     env.into_iter().map(|(name, value)| format!("{name}={value}")).collect()

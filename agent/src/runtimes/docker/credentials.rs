@@ -1,8 +1,10 @@
 //! Chooses the login for a pull. The first of these counts: one that the app has fetched into its sandbox, the one that the cluster
-//! keeps for its group, and that of Docker's client on this machine.
+//! keeps for its group, and that of Docker's client on this machine. If the registry refuses one of the last two, the pull is tried
+//! with the next, and at last without any: a login that has expired must not keep a public image away.
 
 use std::io::Read;
 use std::path::Path;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -24,19 +26,24 @@ pub(super) use docker_logins::config_dir;
 const CONFIG_FILE: &str = ".docker/config.json";
 const OLD_CONFIG_FILE: &str = ".dockercfg";
 
+/// Timeout of a credential helper, which may have to query a keychain or a cloud service.
+const HELPER_MAX: Duration = Duration::from_secs(30);
+
 /// A login that takes the place of the machine's.
 #[derive(Clone)]
 pub(super) struct PullLogin {
     pub(super) credentials: DockerCredentials,
     /// Stands for those who have the login, and may use the images that it has pulled. `None` if all apps have it.
     pub(super) holders: Option<String>,
+    is_of_cluster: bool,
 }
 
 impl PullLogin {
     /// Returns a login that an app has brought itself. Others hold it if they bring the same.
     pub(super) fn of_app(credentials: DockerCredentials) -> Self {
         let text = serde_json::to_vec(&credentials).unwrap_or_default();
-        Self { credentials, holders: Some(STANDARD.encode(digest::digest(&digest::SHA256, &text))) }
+        let holders = Some(STANDARD.encode(digest::digest(&digest::SHA256, &text)));
+        Self { credentials, holders, is_of_cluster: false }
     }
 }
 
@@ -48,12 +55,51 @@ pub(super) fn of_launch(launch: &LaunchSpec, image: &str) -> Option<PullLogin> {
     }
     // A group keeps its images when its password changes.
     let stored = launch.login.as_deref()?;
-    Some(PullLogin { credentials: for_docker(stored.login.clone(), registry), holders: stored.group.clone() })
+    Some(PullLogin {
+        credentials: for_docker(stored.login.clone(), registry),
+        holders: stored.group.clone(),
+        is_of_cluster: true,
+    })
+}
+
+/// One way to ask for an image.
+pub(super) struct PullAttempt {
+    pub(super) credentials: Option<DockerCredentials>,
+    /// See [`PullLogin::holders`].
+    pub(super) holders: Option<String>,
+    /// What to call the login if it is refused.
+    pub(super) name: Option<String>,
+}
+
+impl PullAttempt {
+    /// Returns the attempt with the login of a launch, and whether others may follow it.
+    pub(super) fn with_login(login: PullLogin) -> (Self, bool) {
+        let PullLogin { credentials, holders, is_of_cluster } = login;
+        let name = is_of_cluster.then(|| name_of("the cluster's", &credentials));
+        (Self { credentials: Some(credentials), holders, name }, is_of_cluster)
+    }
+
+    /// Returns the attempts that every app may make: with the machine's login, if it has one, and without.
+    pub(super) async fn for_anybody(config: Option<&Path>, registry: Option<&str>) -> Vec<Self> {
+        let own = of_machine(config, registry).await.map(|credentials| Self {
+            name: Some(name_of("the machine's", &credentials)),
+            credentials: Some(credentials),
+            holders: None,
+        });
+        own.into_iter().chain([Self { credentials: None, holders: None, name: None }]).collect()
+    }
+}
+
+fn name_of(owner: &str, credentials: &DockerCredentials) -> String {
+    match &credentials.username {
+        Some(user) => format!("{owner} login as {user}"),
+        None => format!("{owner} login"),
+    }
 }
 
 /// Finds the machine's login. If that fails, the pull is tried without one, because the registry's answer explains more than a guess.
 pub(super) async fn of_machine(config: Option<&Path>, registry: Option<&str>) -> Option<DockerCredentials> {
-    match docker_logins::find(config?, registry).await {
+    match docker_logins::find(config?, registry, HELPER_MAX).await {
         Ok(found) => Some(for_docker(found?, registry)),
         Err(error) => {
             tracing::warn!(error, "reading registry credentials failed");

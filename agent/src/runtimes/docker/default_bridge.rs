@@ -2,9 +2,9 @@
 //! answering without them.
 
 use std::net::IpAddr;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use spec::wire::MachineConditions;
 use system::tasks::spawn_blocking;
 use tokio::net::UnixStream;
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{DockerRuntime, network};
 use crate::host::programs::run;
-use crate::task::{Runtime, RuntimeError};
+use crate::task::{RuntimeError, RuntimeNetworks};
 
 /// A slow look must not count as an Engine that does not answer. The last findings stay.
 const LOOK_MAX: Duration = Duration::from_secs(3);
@@ -62,7 +62,7 @@ impl BridgeFindings {
 
 impl DockerRuntime {
     pub(super) fn bridge_findings(&self) -> MutexGuard<'_, BridgeFindings> {
-        self.bridge_findings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bridge_findings.lock()
     }
 
     /// Whether the Engine keeps a bridge in the agent's network namespace. Only root can tell.

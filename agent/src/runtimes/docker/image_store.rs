@@ -65,7 +65,7 @@ mod tests {
 
     use super::*;
     use crate::runtimes::docker::{DockerRuntime, fake_engine};
-    use crate::task::Runtime;
+    use crate::task::RuntimeImages;
 
     #[tokio::test]
     async fn the_disk_of_containerd_is_watched_if_it_holds_the_images() {

@@ -4,14 +4,14 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use base::backoff::Backoff;
-use base::cold::ColdCollect;
 use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
 use bollard::query_parameters::{CreateImageOptionsBuilder, RemoveImageOptions};
+use parking_lot::Mutex;
 use spec::task::image_pull::{PullFailure, names_failed_lookup, progress_text, retry_text};
 pub(super) use spec::task::registry::named_registry as registry;
 use system::clock;
@@ -20,11 +20,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::answers::ListedImage;
-use super::credentials::PullLogin;
+use super::credentials::{PullAttempt, PullLogin};
 use super::pull_progress::{self, LastDownload};
 use super::pulled_images::{PulledImage, PulledImages};
 use super::transport::ApiVersion;
-use super::{credentials, errors, image_store};
+use super::{errors, image_store};
 use crate::task::{ProgressFn, RuntimeError};
 
 /// First pause before a failed pull is repeated; doubles each time.
@@ -247,7 +247,7 @@ impl Images {
 
     fn join(&self, image: &str, login: Option<PullLogin>) -> Arc<Pull> {
         let key = (image.to_owned(), login_hash(login.as_ref()));
-        let mut running = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.pulls.lock();
         running.retain(|_, pull| pull.strong_count() > 0);
         let present = running.get(&key).and_then(Weak::upgrade);
         match present.filter(|pull| matches!(*pull.state.borrow(), PullState::Working(_))) {
@@ -264,19 +264,83 @@ impl Images {
         let (report, state) = watch::channel(PullState::Working(progress_text(&image, None)));
         let (api, config, pulled) = (self.api.clone(), self.config.clone(), self.pulled.clone());
         let (engine, last_download) = (self.engine.clone(), self.last_download.clone());
-        let hash = login_hash(login.as_ref());
         system::tasks::spawn(async move {
-            let credentials = match login {
-                None => credentials::of_machine(config.as_deref(), registry(&image)).await,
-                Some(login) => Some(login.credentials),
-            };
-            let pulling = run(&api, credentials.clone(), &image, &last_download, &report);
-            let result = run_and_record(pulling, &api, &engine, credentials, &image, hash, &pulled).await;
+            let source = PullSource { api, engine, pulled, last_download, config };
+            let result = source.pull(&image, login, &report).await;
             let result = result.map_err(|error| pull_error(&image, error));
             report.send_replace(PullState::Done(result));
         });
         Pull { state }
     }
+}
+
+/// What one pull works with.
+struct PullSource {
+    api: bollard::Docker,
+    engine: ApiVersion,
+    pulled: Arc<PulledImages>,
+    last_download: LastDownload,
+    config: Option<PathBuf>,
+}
+
+impl PullSource {
+    /// Pulls with each login in turn while the registry refuses them. The error then is that of the first, and names all.
+    async fn pull(
+        &self,
+        image: &str,
+        login: Option<PullLogin>,
+        report: &watch::Sender<PullState>,
+    ) -> Result<(), RuntimeError> {
+        let (mut first_error, mut refused) = (None, Vec::new());
+        if let Some((attempt, may_go_on)) = login.map(PullAttempt::with_login) {
+            match self.attempt(image, &attempt, report).await {
+                Err(error) if may_go_on && is_refusal(&error) => first_error = Some(error),
+                result => return result,
+            }
+            refused.extend(attempt.name);
+        }
+        for attempt in PullAttempt::for_anybody(self.config.as_deref(), registry(image)).await {
+            match self.attempt(image, &attempt, report).await {
+                Err(error) if is_refusal(&error) => drop(first_error.get_or_insert(error)),
+                result => return result,
+            }
+            refused.extend(attempt.name);
+        }
+
+        match first_error {
+            Some(error) if refused.is_empty() => Err(error),
+            Some(error) => Err(RuntimeError::Failed(format!(
+                "{error}; the registry has rejected {}",
+                refused.join(" and ")
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    async fn attempt(
+        &self,
+        image: &str,
+        attempt: &PullAttempt,
+        report: &watch::Sender<PullState>,
+    ) -> Result<(), RuntimeError> {
+        let Self { api, engine, pulled, last_download, .. } = self;
+        let pulling = run(api, attempt.credentials.clone(), image, last_download, report);
+        run_and_record(
+            pulling,
+            api,
+            engine,
+            attempt.credentials.clone(),
+            image,
+            attempt.holders.clone(),
+            pulled,
+        )
+        .await
+    }
+}
+
+fn is_refusal(error: &RuntimeError) -> bool {
+    !matches!(error, RuntimeError::Unavailable(_))
+        && PullFailure::of(&error.to_string()) == PullFailure::Login
 }
 
 /// Repeats a pull that fails for a reason which may pass by itself, with growing pauses. Each attempt reads the logins anew.
@@ -366,7 +430,7 @@ async fn forget_deleted(engine: &ApiVersion, pulled: &PulledImages) {
     let listed_at = clock::now();
     match engine.get::<Vec<ListedImage>>("/images/json?all=true").await {
         Ok(present) => {
-            let present: BTreeSet<String> = present.into_iter().map(|image| image.id).cold_collect();
+            let present: BTreeSet<String> = present.into_iter().map(|image| image.id).collect();
             pulled.retain(&present, listed_at);
         }
         Err(error) => tracing::debug!(%error, "listing the images failed"),
@@ -397,7 +461,7 @@ mod tests {
         ] {
             let (begun, attempts) = (Instant::now(), Mutex::new(Vec::new()));
             let pull = || {
-                attempts.lock().unwrap().push(begun.elapsed().as_secs());
+                attempts.lock().push(begun.elapsed().as_secs());
                 std::future::ready(Err(pull_error("web:2", RuntimeError::Failed(reason.to_owned()))))
             };
             let progress: ProgressFn = Arc::new(|_: &str| {});
@@ -405,7 +469,7 @@ mod tests {
                 with_retries("web:2", &progress, pull).await.unwrap_err().to_string(),
                 format!("cannot pull image web:2: {reason}")
             );
-            assert_eq!(*attempts.lock().unwrap(), expected, "{reason}");
+            assert_eq!(*attempts.lock(), expected, "{reason}");
         }
     }
 }
@@ -561,6 +625,36 @@ mod engine_tests {
             }
         };
         timeout(Duration::from_secs(20), recorded).await.expect("it is not recorded");
+    }
+
+    #[tokio::test]
+    async fn a_pull_whose_login_is_rejected_is_tried_without_it_and_names_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = json!({"auths": {"reg:5000": {"username": "ann", "password": "expired"}}});
+        std::fs::write(dir.path().join("config.json"), config.to_string()).unwrap();
+        let socket = fake_engine::serve(dir.path(), |request| {
+            let has_login =
+                request.lines().any(|line| line.starts_with("x-registry-auth") && line.len() > 80);
+            if request.contains("/version") {
+                (200, r#"{"ApiVersion": "1.41"}"#.to_owned())
+            } else if !request.contains("/images/create") {
+                (200, format!(r#"{{"Id": "{ID}"}}"#))
+            } else if has_login || request.contains("private") {
+                (500, r#"{"message": "unauthorized"}"#.to_owned())
+            } else {
+                (200, String::new())
+            }
+        });
+        let (api, exec) = transport::connect(&socket).await.unwrap();
+        let images = Images::new(api, exec.version, Some(dir.path().to_owned()));
+        let progress: ProgressFn = Arc::new(|_: &str| {});
+
+        images.pull("reg:5000/public", None, &progress).await.unwrap();
+        let error = images.pull("reg:5000/private", None, &progress).await.unwrap_err().to_string();
+        assert!(
+            error.ends_with("unauthorized; the registry has rejected the machine's login as ann"),
+            "{error}"
+        );
     }
 
     #[tokio::test]

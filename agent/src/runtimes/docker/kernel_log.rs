@@ -19,7 +19,7 @@ pub(super) struct KernelLog {
 }
 
 impl KernelLog {
-    pub fn from_now() -> Self {
+    pub(crate) fn from_now() -> Self {
         let file =
             File::options().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open("/dev/kmsg");
         let file = file.and_then(|mut file| file.seek(SeekFrom::End(0)).map(|_| file));
@@ -27,7 +27,7 @@ impl KernelLog {
     }
 
     /// Returns whether the container has exceeded its limit since the last question about it.
-    pub fn take_kills(&mut self, container: &str) -> bool {
+    pub(crate) fn take_kills(&mut self, container: &str) -> bool {
         let mut record = [0; RECORD_BYTES_MAX];
         while let Some(file) = &mut self.file {
             match file.read(&mut record) {

@@ -25,7 +25,7 @@ use super::damaged_log::{self, CombinedLog, RestOfLog};
 use super::transport::ApiVersion;
 use super::{create, errors};
 use crate::options::ShimCommand;
-use crate::runtimes::shim::RelaySpec;
+use crate::runtimes::shim::{RelaySpec, withheld_input};
 use crate::sandbox::log::read_blocking;
 use crate::sandbox::{recording, spool};
 use crate::task::timed_log::TimedLines;
@@ -103,11 +103,18 @@ impl ContainerLogs {
     pub(super) fn relay(
         &self,
         launch: &LaunchSpec,
-        body: &ContainerCreateBody,
+        body: &mut ContainerCreateBody,
         api: &ApiVersion,
     ) -> Option<OutputRelay> {
         let recording = recording::is_wanted(launch).then(|| recording::path(&launch.sandbox));
-        (launch.has_spool() || recording.is_some()).then(|| OutputRelay {
+        if !launch.has_spool() && recording.is_none() {
+            return None;
+        }
+        let withholds_input = withheld_input::is_withheld(&launch.env) && body.tty != Some(true);
+        if withholds_input {
+            body.open_stdin = Some(true);
+        }
+        Some(OutputRelay {
             spec: RelaySpec {
                 socket: api.socket.clone(),
                 api_prefix: api.prefix(),
@@ -116,6 +123,7 @@ impl ContainerLogs {
                 spool: spool::path(&launch.sandbox),
                 is_detached: !launch.has_spool(),
                 recording,
+                withholds_input,
             },
             shim: self.shim.clone(),
         })

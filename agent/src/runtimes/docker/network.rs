@@ -6,7 +6,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use base::cold::ColdSort;
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, EndpointSettings, HostConfig, IpamConfig, PortBinding,
     PortMap,
@@ -199,7 +198,7 @@ pub(super) fn default_dns(launch: &LaunchSpec, host: &mut HostConfig) {
 /// The addresses of an inspected container in all its networks; empty if it uses the host's network.
 pub(super) fn addresses(networks: Option<HashMap<String, EndpointSettings>>) -> Vec<IpAddr> {
     let mut networks: Vec<_> = networks.unwrap_or_default().into_iter().collect();
-    networks.cold_sort_by(|(left, _), (right, _)| left.cmp(right));
+    networks.sort_by(|(left, _), (right, _)| left.cmp(right));
     networks
         .into_iter()
         .flat_map(|(_, endpoint)| [endpoint.ip_address, endpoint.global_ipv6_address])

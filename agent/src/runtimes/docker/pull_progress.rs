@@ -4,12 +4,13 @@
 //! turn is silent. With the containerd image store, a stalled download repeats its last message ten times a second.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::models::CreateImageInfo;
 use futures_util::{Stream, StreamExt};
+use parking_lot::Mutex;
 use spec::task::image_pull::progress_text;
 use tokio::time::{Instant, timeout_at};
 
@@ -29,11 +30,11 @@ pub(super) struct LastDownload(Arc<Mutex<Option<Instant>>>);
 
 impl LastDownload {
     fn get(&self) -> Option<Instant> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     fn set(&self, at: Instant) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
+        *self.0.lock() = Some(at);
     }
 }
 

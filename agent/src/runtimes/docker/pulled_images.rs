@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base::time::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use system::disk_space::DiskPressure;
 use system::files;
@@ -59,7 +59,7 @@ impl PulledImages {
     }
 
     fn images(&self) -> MutexGuard<'_, BTreeMap<String, PulledImage>> {
-        self.images.lock().unwrap_or_else(PoisonError::into_inner)
+        self.images.lock()
     }
 
     /// Whether the agent has pulled this image.

@@ -2,10 +2,8 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::PoisonError;
 use std::time::Duration;
 
-use base::cold::ColdSort;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use bollard::models::{ContainerCreateBody, HostConfig};
@@ -35,7 +33,7 @@ fn bind_sources(host: &HostConfig) -> impl Iterator<Item = &Path> {
 fn links(host: &HostConfig) -> String {
     let links = bind_sources(host).flat_map(Path::ancestors).filter(|path| path.is_symlink());
     let mut links: Vec<_> = links.map(Path::to_string_lossy).collect();
-    links.cold_sort();
+    links.sort();
     links.join(":")
 }
 
@@ -78,14 +76,8 @@ impl DockerRuntime {
                 "its network was created again, as after an upgrade of Docker".to_owned(),
             ));
         }
-        let cgroup = if is_on_host { Some(ports.reserve(&id).await) } else { None };
-        self.memory_kills.lock().unwrap_or_else(PoisonError::into_inner).remove(task);
-        let started = self.api.start_container(&id, None).await;
-        if let Some(cgroup) = cgroup {
-            // A group with processes stays.
-            cgroup.remove();
-        }
-        started.map_err(errors::start_error)?;
+        self.memory_kills.lock().remove(task);
+        HostPorts { is_on_host, ..ports }.start(&self.api, &id).await?;
         let inspected = self.inspect(task).await.map_err(errors::after_start)?;
         usage::correct_weight(&id, inspected.cpu_shares);
         Ok(ObservedTask { image: self.image_of_task(task).await, ..self.remember_inspected(task, inspected) })

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use serde_json::json;
+use spec::app::TASK_LABEL;
 
 use super::*;
 use crate::core::tests::task;
+use crate::task::{Exit, RunStatus, Runtime};
 
 /// What the Engine answers to the first questions.
 const VERSION: &str = r#"{"ApiVersion": "1.41"}"#;

@@ -6,7 +6,7 @@
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::hex;
@@ -24,6 +24,7 @@ use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyperlocal::UnixConnector;
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use system::streams::BoxedStream;
@@ -106,12 +107,12 @@ impl ApiVersion {
         let answer = unversioned.version().await;
         let answer = answer.map_err(|error| errors::unreachable(&self.socket, error))?;
         let (major, minor) = negotiate_version(answer.api_version.as_deref().unwrap_or_default())?;
-        *self.prefix.lock().unwrap_or_else(PoisonError::into_inner) = format!("/v{major}.{minor}");
+        *self.prefix.lock() = format!("/v{major}.{minor}");
         Ok(())
     }
 
     pub(super) fn prefix(&self) -> String {
-        self.prefix.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.prefix.lock().clone()
     }
 
     /// Opens a connection, which lasts as long as the returned value.

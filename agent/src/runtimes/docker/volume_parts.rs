@@ -7,9 +7,9 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use bollard::models::{HostConfig, Mount, MountType};
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, UnmountFlags};
 use spec::app::SharedVolume;
@@ -66,7 +66,7 @@ fn pin(volume: &Path, part: &Path) -> io::Result<PathBuf> {
     if found.is_symlink() {
         return Err(io::Error::other("it is a symbolic link"));
     }
-    let _one_at_a_time = PINNING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _one_at_a_time = PINNING.lock();
     prepare_pins()?;
     let name = blobs::BlockHash::of(volume.as_os_str().as_encoded_bytes());
     let pin = Path::new(PINS).join(format!("{name}-{}", found.ino()));

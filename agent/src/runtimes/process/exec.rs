@@ -11,7 +11,6 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::Command;
 
-use base::cold::ColdSort;
 use rustix::process::{Pid, Signal, ioctl_tiocsctty, kill_process_group};
 use rustix::thread::set_no_new_privs;
 use system::open_files;
@@ -79,7 +78,7 @@ impl ExecSetup {
         let paths = spec.cgroup.as_ref().map(|name| Cgroup::new(name).procs_files()).unwrap_or_default();
         let procs_files = paths.iter().map(|path| OpenOptions::new().write(true).open(path));
         let mut procs_files: Vec<File> = procs_files.collect::<io::Result<_>>()?;
-        procs_files.cold_sort_by_key(AsRawFd::as_raw_fd);
+        procs_files.sort_by_key(AsRawFd::as_raw_fd);
         let mounts = if spec.has_own_mounts() { open_mounts(started)? } else { None };
         let ipc = if spec.shared_memory.is_some() { open_namespace(started, "ipc")? } else { None };
         Ok(Self {

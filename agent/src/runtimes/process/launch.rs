@@ -38,6 +38,7 @@ pub(super) struct LaunchPlan {
     host_ports: Vec<u16>,
     /// Ranges of host ports that belong to other tasks, except for those in `host_ports`.
     reserved_ports: Vec<(u16, u16)>,
+    gate: Option<Arc<dyn crate::task::TaskGate>>,
     /// The DNS servers of the task; none if it uses the machine's.
     name_servers: Vec<IpAddr>,
     search_domains: Vec<String>,
@@ -123,7 +124,18 @@ pub(super) fn plan(
     let search_domains = launch.resolvers.search.clone();
     let (host_ports, reserved_ports) = (launch.host_ports.clone(), launch.reserved_ports.clone());
     let limits = CgroupLimits { processes: task_processes_max(), ..CgroupLimits::of(app) };
-    Ok(LaunchPlan { spec, links, limits, host_ports, reserved_ports, name_servers, search_domains, account })
+    let gate = launch.gate.clone();
+    Ok(LaunchPlan {
+        spec,
+        links,
+        limits,
+        host_ports,
+        reserved_ports,
+        gate,
+        name_servers,
+        search_domains,
+        account,
+    })
 }
 
 /// Returns the link that replaces a mount of a persistent or ephemeral volume: its directory, and the path in the sandbox.
@@ -214,7 +226,8 @@ pub(super) async fn execute(
         if prepared.path().exists() || Cgroup::new(cgroup_name(&plan.spec.task)).exists() {
             prepared.remove(&plan.spec.task)?;
         }
-        prepare(prepared.path(), &plan).map_err(|error| failed("preparing the task failed", &error))
+        prepare(prepared.path(), &plan).map_err(|error| failed("preparing the task failed", &error))?;
+        plan.gate.as_ref().map_or(Ok(()), |gate| gate.admit(Cgroup::new(cgroup_name(&plan.spec.task)).id()))
     });
     let started = match prepare.await {
         Ok(()) => start_shim(&shim, task_dir.path()).await,
@@ -241,6 +254,8 @@ fn prepare(directory: &Path, plan: &LaunchPlan) -> io::Result<()> {
         let cgroup = Cgroup::new(cgroup);
         cgroup.create(&plan.limits)?;
         cgroup.reserve_ports(&plan.reserved_ports, &plan.host_ports);
+    } else {
+        Cgroup::new(cgroup_name(&plan.spec.task)).create_without_limits();
     }
     if !plan.name_servers.is_empty() {
         let machine = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();

@@ -15,12 +15,13 @@ pub(crate) mod terminal;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use async_trait::async_trait;
 use base::ids::TaskId;
+use parking_lot::Mutex;
 use spec::job::NoticeSignal;
 use spec::task::runtime::RuntimeKind;
 use spec::wire::{OpenExec, OpenLog, ResourceUsage};
@@ -41,6 +42,7 @@ use crate::task::{
     ExecSession, Exit, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus, Runtime, RuntimeError,
     Signal, check_request, not_running,
 };
+use crate::task::{RuntimeAccess, RuntimeImages, RuntimeNetworks, RuntimeUsage};
 
 /// The control group of the shims and of the standby process. It is separate from the agent's service, so
 /// that stopping the service does not end them.
@@ -224,10 +226,6 @@ impl Runtime for ProcessRuntime {
         RuntimeKind::Process
     }
 
-    fn has_limits(&self) -> bool {
-        self.has_cgroups
-    }
-
     async fn list(&self) -> Result<Vec<ObservedTask>, RuntimeError> {
         let (directory, boot_id) = (self.directory.clone(), self.boot_id.clone());
         blocking(move || observe_all(&directory, &boot_id)).await
@@ -304,6 +302,23 @@ impl Runtime for ProcessRuntime {
         })
         .await
     }
+}
+
+impl RuntimeImages for ProcessRuntime {}
+
+#[async_trait]
+impl RuntimeNetworks for ProcessRuntime {
+    async fn own_network(&self, task: &TaskId) -> Result<Option<(i64, Vec<std::net::IpAddr>)>, RuntimeError> {
+        let task_dir = self.task_dir(task);
+        blocking(move || task_dir.running()?.1.map(|_| None).ok_or(RuntimeError::NotFound)).await
+    }
+}
+
+#[async_trait]
+impl RuntimeUsage for ProcessRuntime {
+    fn has_limits(&self) -> bool {
+        self.has_cgroups
+    }
 
     async fn usage(&self, tasks: &[TaskId]) -> Vec<(TaskId, ResourceUsage)> {
         self.meter.measure(self.readings(tasks))
@@ -328,7 +343,7 @@ impl Runtime for ProcessRuntime {
         let recording = self.recording.clone();
         // If the disk hangs, only one thread waits for it, and the measurement does not.
         system::tasks::spawn_blocking(move || {
-            let Ok(_one_at_a_time) = recording.try_lock() else { return };
+            let Some(_one_at_a_time) = recording.try_lock() else { return };
             for (task_dir, count) in records {
                 if let Err(error) = task_dir.record_memory_kills(count) {
                     let path = task_dir.path().display();
@@ -349,13 +364,16 @@ impl Runtime for ProcessRuntime {
     }
 
     fn known_cgroup(&self, task: &TaskId) -> Option<String> {
-        self.has_cgroups.then(|| cgroup_name(task))
+        Some(cgroup_name(task)).filter(|name| self.has_cgroups || Cgroup::new(name).exists())
     }
 
     fn process_count(&self, task: &TaskId) -> u64 {
         Cgroup::new(cgroup_name(task)).process_count()
     }
+}
 
+#[async_trait]
+impl RuntimeAccess for ProcessRuntime {
     /// Many checks may run out of time at once, so only their process groups are killed.
     async fn start_check(&self, task: &TaskId, command: &[String]) -> Result<ExecSession, RuntimeError> {
         self.run_command(&check_request(task, command), KillScope::ProcessGroup).await
@@ -367,11 +385,6 @@ impl Runtime for ProcessRuntime {
             return Err(RuntimeError::Unsupported(reason.to_owned()));
         }
         self.run_command(request, KillScope::Session).await
-    }
-
-    async fn own_network(&self, task: &TaskId) -> Result<Option<(i64, Vec<std::net::IpAddr>)>, RuntimeError> {
-        let task_dir = self.task_dir(task);
-        blocking(move || task_dir.running()?.1.map(|_| None).ok_or(RuntimeError::NotFound)).await
     }
 
     async fn read_files(&self, at: &TaskPath) -> TransferResult<Option<TransferBody>> {

@@ -100,7 +100,7 @@ pub fn all_processes() -> HashMap<i32, ProcessStat> {
 }
 
 /// The usage of all processes in a session, for tasks without a control group.
-pub fn reading_of_session(all: &HashMap<i32, ProcessStat>, session: i32) -> Option<UsageReading> {
+pub(crate) fn reading_of_session(all: &HashMap<i32, ProcessStat>, session: i32) -> Option<UsageReading> {
     let ticks_per_second = rustix::param::clock_ticks_per_second().max(1);
     let page = u64::try_from(rustix::param::page_size()).unwrap_or(4096);
     let mut members = all.iter().filter(|(_, stat)| stat.session == session).peekable();
@@ -119,12 +119,12 @@ pub fn reading_of_session(all: &HashMap<i32, ProcessStat>, session: i32) -> Opti
 /// Kills the processes of a session for which `is_member` holds, including those that they fork meanwhile.
 /// Returns whether there were any. The leader of the session must not have been reaped yet, because its pid
 /// could belong to another session then.
-pub fn kill_session(session: i32, is_member: impl Fn(i32) -> bool) -> bool {
+pub(crate) fn kill_session(session: i32, is_member: impl Fn(i32) -> bool) -> bool {
     kill_members(|pid, stat| stat.session == session && is_member(pid))
 }
 
 /// Kills the processes that were started with this variable (`NAME=value`), including those that they fork meanwhile.
-pub fn kill_with_variable(variable: &str) {
+pub(crate) fn kill_with_variable(variable: &str) {
     let has_variable = |pid: i32| {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         environment.split(|byte| *byte == 0).any(|found| found == variable.as_bytes())
@@ -151,7 +151,7 @@ fn kill_members(is_member: impl Fn(i32, &ProcessStat) -> bool) -> bool {
 }
 
 /// Signals the processes of a session that handle this signal. Others would end, such as the shell around a command.
-pub fn notify_session(session: i32, signal: Signal) {
+pub(crate) fn notify_session(session: i32, signal: Signal) {
     let members = all_processes().into_iter().filter(|(_, stat)| stat.session == session);
     for pid in members.filter(|(pid, _)| handles(*pid, signal)).filter_map(|(pid, _)| Pid::from_raw(pid)) {
         let _gone_already = kill_process(pid, signal);
@@ -170,7 +170,7 @@ fn handled_signals(status: &str) -> u64 {
 }
 
 /// All descendants of `ancestor`, children before grandchildren.
-pub fn descendants(all: &HashMap<i32, ProcessStat>, ancestor: i32) -> Vec<i32> {
+pub(crate) fn descendants(all: &HashMap<i32, ProcessStat>, ancestor: i32) -> Vec<i32> {
     let mut pids = vec![ancestor];
     let mut next = 0;
     while let Some(&parent) = pids.get(next) {

@@ -27,16 +27,16 @@ use crate::task::{Exit, RunStatus, RuntimeError};
 pub const SPEC_FILE: &str = "spec.json";
 /// The started process ([`StartedProcess`]).
 pub const STARTED_FILE: &str = "started.json";
-/// The exit status ([`ExitRecord`]).
+/// The exit status (`ExitRecord`).
 pub const EXIT_FILE: &str = "exit.json";
 /// The processes that were killed for memory while the task was running ([`SeenKills`]).
-pub const MEMORY_KILLS_FILE: &str = "memory-kills.json";
+pub(crate) const MEMORY_KILLS_FILE: &str = "memory-kills.json";
 /// The resolv.conf of the task.
-pub const RESOLV_CONF_FILE: &str = "resolv.conf";
+pub(crate) const RESOLV_CONF_FILE: &str = "resolv.conf";
 /// The files of `/etc` with an account for the task's user, if the machine has none.
-pub const ACCOUNT_FILES: [&str; 2] = ["passwd", "group"];
+pub(crate) const ACCOUNT_FILES: [&str; 2] = ["passwd", "group"];
 /// The Unix socket to which the processes of an isolated task send their seccomp listeners. Its socket server reads it.
-pub const SOCKET_SERVER_FILE: &str = "socket-server";
+pub(crate) const SOCKET_SERVER_FILE: &str = "socket-server";
 /// Unexpected output of the shim, which keeps the file locked while it starts the task.
 pub const SHIM_LOG_FILE: &str = "shim.log";
 
@@ -71,7 +71,7 @@ pub struct ProcessSpec {
     /// Whether the programs that it starts give it no rights that its user lacks.
     #[serde(default)]
     pub no_new_privs: bool,
-    /// Whether it sees the [`ACCOUNT_FILES`] of its directory instead of those of the machine.
+    /// Whether it sees the `ACCOUNT_FILES` of its directory instead of those of the machine.
     #[serde(default)]
     pub has_own_account: bool,
     /// Whether its output is spooled for `clusterctl run`.
@@ -149,14 +149,14 @@ pub struct StartedProcess {
 
 impl StartedProcess {
     /// Whether the shim is still running.
-    pub fn has_live_shim(&self, boot_id: &str) -> bool {
+    pub(crate) fn has_live_shim(&self, boot_id: &str) -> bool {
         self.boot_id == boot_id && self.shim.is_alive()
     }
 }
 
 /// The format of an [`Exit`] on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExitRecord {
+pub(crate) struct ExitRecord {
     code: Option<i32>,
     out_of_memory: bool,
     message: String,
@@ -214,12 +214,12 @@ const EXIT_BYTES: usize = 4096;
 
 /// Reserves space for the exit status of a task before the task starts, because the disk may be full when it
 /// ends.
-pub fn prepare_exit(directory: &Path) -> io::Result<()> {
+pub(crate) fn prepare_exit(directory: &Path) -> io::Result<()> {
     reserve_files::create_spare(&directory.join(EXIT_SPARE), EXIT_BYTES)
 }
 
 /// Records the exit status of a task in the space that was reserved for it.
-pub fn record_exit(directory: &Path, exit: Exit) -> io::Result<()> {
+pub(crate) fn record_exit(directory: &Path, exit: Exit) -> io::Result<()> {
     write_exit(directory, &exit.into())
 }
 

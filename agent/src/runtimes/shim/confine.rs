@@ -20,6 +20,7 @@ use system::open_files;
 use super::{Isolation, own_files, propagation};
 use crate::host::oom_scores;
 use crate::runtimes::cgroup::Cgroup;
+use crate::runtimes::process::cgroup_name;
 use crate::runtimes::process::proc::{self, ProcessRef, boot_id};
 use crate::runtimes::process::task_dir::{
     self, BindMount, ProcessSpec, STARTED_FILE, SharedMemory, StartedProcess,
@@ -248,7 +249,9 @@ impl<'a> MountPoint<'a> {
 
 /// The files through which the task enters its control group.
 pub(super) fn procs_files(spec: &ProcessSpec) -> Vec<PathBuf> {
-    spec.cgroup.as_ref().map(|name| Cgroup::new(name).procs_files()).unwrap_or_default()
+    let without_limits = || Some(Cgroup::new(cgroup_name(&spec.task))).filter(Cgroup::exists);
+    let cgroup = spec.cgroup.as_ref().map(Cgroup::new).or_else(without_limits);
+    cgroup.map(|cgroup| cgroup.procs_files()).unwrap_or_default()
 }
 
 fn during(what: &str, error: io::Error) -> io::Error {

@@ -16,6 +16,7 @@ mod relay;
 mod starter;
 mod supervise;
 pub(crate) mod watchdog;
+pub(crate) mod withheld_input;
 
 use std::ffi::OsString;
 use std::fs;

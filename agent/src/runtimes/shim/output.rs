@@ -4,11 +4,12 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use spec::streams::run_output::record;
 use spec::wire::LogFile;
 
@@ -70,7 +71,7 @@ impl OutputCopy {
             sleep(POLL_INTERVAL);
         }
         if let Some(writer) = self.spool.writer.as_ref().filter(|_| is_copied()) {
-            writer.lock().unwrap_or_else(PoisonError::into_inner).end(SpoolEnd::Complete);
+            writer.lock().end(SpoolEnd::Complete);
         }
     }
 }
@@ -87,7 +88,7 @@ fn copy(source: OutputSource, spool: &SharedSpool) {
         };
         if let Some(writer) = &spool.writer {
             let may_wait = || !spool.has_exited.load(Ordering::Relaxed);
-            writer.lock().unwrap_or_else(PoisonError::into_inner).write(&record(file, data), may_wait);
+            writer.lock().write(&record(file, data), may_wait);
         }
         // A full disk must not block the task.
         let _lost = log.write_all(data);

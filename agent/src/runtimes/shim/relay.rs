@@ -16,6 +16,7 @@ use system::files;
 
 use super::output::BUFFER_BYTES;
 use super::supervise::{answer, close_output, detach};
+use super::withheld_input::InputWatch;
 use super::{READY, refusal, refused};
 use crate::options::ShimCommand;
 use crate::runtimes::output_watch::{self, OutputWatch};
@@ -28,6 +29,7 @@ use crate::task::RuntimeError;
 pub(super) const EXTENSION: &str = "relay";
 /// Time for the Engine to accept the attachment.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 const FAILED: &str = "attaching to the container's output failed";
 
 /// What a relay needs to know.
@@ -47,6 +49,9 @@ pub(crate) struct RelaySpec {
     #[serde(default)]
     pub(crate) is_detached: bool,
     pub(crate) recording: Option<PathBuf>,
+    /// Whether the container is ended if it reads its input.
+    #[serde(default)]
+    pub(crate) withholds_input: bool,
 }
 
 impl RelaySpec {
@@ -71,6 +76,18 @@ impl RelaySpec {
         });
         let _never_written = fs::remove_file(file);
         Ok(String::from_utf8_lossy(&output?.stdout).into_owned())
+    }
+
+    fn kill(&self) -> io::Result<()> {
+        let Self { api_prefix, container, .. } = self;
+        let mut engine = UnixStream::connect(&self.socket)?;
+        write!(
+            engine,
+            "POST {api_prefix}/containers/{container}/kill HTTP/1.1\r\nHost: docker\r\nContent-Length: 0\r\n\r\n"
+        )?;
+        // The Engine answers after the exit, which may wait for this process to read the output.
+        engine.set_read_timeout(Some(KILL_TIMEOUT))?;
+        engine.read(&mut [0]).map(drop)
     }
 
     fn attach(&self) -> io::Result<BufReader<UnixStream>> {
@@ -107,8 +124,12 @@ pub(super) fn run(file: &Path) {
     };
     answer(READY);
     close_output();
-    let (mut container, mut buffer) = (OutputWatch::new(Some(spec.container)), vec![0; BUFFER_BYTES]);
+    let (mut container, mut buffer) = (OutputWatch::new(Some(spec.container.clone())), vec![0; BUFFER_BYTES]);
+    let mut input = InputWatch::new(spec.container.clone());
     while spool.is_open() {
+        if spec.withholds_input && input.has_reader() {
+            let _repeated_while_it_waits = spec.kill();
+        }
         // Docker discards the output that it still holds two seconds after a container has exited, so only a running container
         // may be kept waiting.
         let read = engine.read(&mut buffer);

@@ -8,8 +8,8 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, SocketFlags, SocketType, recvmsg, sendmsg, socketpair,
@@ -54,7 +54,7 @@ impl ShimStarter {
                 SendFlags::DONTWAIT | SendFlags::NOSIGNAL,
             )
         };
-        let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut socket = self.socket.lock();
         if socket.as_ref().is_some_and(|socket| send(socket).is_ok()) {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl ShimStarter {
 
     /// Lets go of a starter that may hang.
     pub(crate) fn replace(&self) {
-        self.socket.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.socket.lock().take();
     }
 }
 

@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::fchown;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -147,10 +147,10 @@ fn start(
     } else if spool.is_some() {
         let (stdout, its_stdout) = pipe(spec, LogFile::Stdout, stdout)?;
         let (stderr, its_stderr) = pipe(spec, LogFile::Stderr, stderr)?;
-        command.stdin(Stdio::null()).stdout(its_stdout).stderr(its_stderr);
+        command.stdin(super::withheld_input::of_process(&spec.env)?).stdout(its_stdout).stderr(its_stderr);
         vec![stdout, stderr]
     } else {
-        command.stdin(Stdio::null()).stdout(stdout).stderr(stderr);
+        command.stdin(super::withheld_input::of_process(&spec.env)?).stdout(stdout).stderr(stderr);
         Vec::new()
     };
     let (directory, spec) = (directory.to_owned(), spec.clone());

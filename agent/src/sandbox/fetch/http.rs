@@ -122,6 +122,16 @@ async fn resolve(uri: &Uri, names: Option<&ClusterNames>) -> io::Result<Vec<Sock
 /// are used.
 async fn connect(uri: &Uri, redirected_by: Option<&Redirector>, rules: &FetchRules) -> io::Result<TcpStream> {
     let mut allowed = resolve(uri, rules.names.as_ref()).await?;
+    let is_closed = |address: &SocketAddr| match (address.ip().to_canonical(), &rules.gate) {
+        (IpAddr::V4(ip), Some(gate)) => !gate.may_call(ip),
+        _ => false,
+    };
+    if allowed.iter().any(is_closed) {
+        return Err(io::Error::other(format!(
+            "{} is a container of another group. `clusterctl policies set GROUP --reachable-from GROUP` opens that",
+            host(uri)
+        )));
+    }
     let Some(server) = redirected_by.map(|server| server.address) else {
         return dial::first_of(allowed).await;
     };

@@ -28,8 +28,9 @@ use tokio::sync::Semaphore;
 use self::offsets::offsets_name;
 pub(crate) use self::offsets::positions;
 use self::reader::LogFileReader;
-pub use self::rotation::{LOG_BYTES_MAX, allowed_bytes, rotate, rotate_large};
-pub use self::times::SeenLogs;
+pub use self::rotation::{LOG_BYTES_MAX, rotate};
+pub(crate) use self::rotation::{allowed_bytes, rotate_large};
+pub(crate) use self::times::SeenLogs;
 use self::times::records_name;
 use crate::sandbox::ConfinedDir;
 use crate::task::timed_log::TimedLines;
@@ -44,7 +45,9 @@ static READS: Semaphore = Semaphore::const_new(READS_MAX);
 pub type HasEnded = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Runs a function that reads files for a log outside of the async threads, which must go on while the disk hangs.
-pub async fn read_blocking<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+pub(crate) async fn read_blocking<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
     let permit = READS.acquire().await.map_err(io::Error::other)?;
     let reading = spawn_blocking(move || {
         let _held_to_the_end = permit;
@@ -62,7 +65,7 @@ pub async fn read(sandbox: &Path, request: &OpenLog, follow: Option<HasEnded>) -
 }
 
 /// Reads the log of a task that has ended and was removed from its runtime.
-pub async fn read_ended(sandbox: &Path, request: &OpenLog) -> io::Result<LogStream> {
+pub(crate) async fn read_ended(sandbox: &Path, request: &OpenLog) -> io::Result<LogStream> {
     let (directory, file) = (sandbox.to_owned(), request.file);
     let Some(text) = read_blocking(move || read_saved(&directory, file)).await?? else {
         return read(sandbox, request, None).await;
@@ -89,12 +92,12 @@ fn read_saved(sandbox: &Path, file: LogFile) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// The mode of log files: all users may read a task's output, as in Mesos' sandboxes.
-pub const LOG_MODE: u32 = 0o644;
+pub(crate) const LOG_MODE: u32 = 0o644;
 /// Largest size of the saved log of a container.
-pub const SAVED_BYTES_MAX: u64 = 1024 * 1024;
+pub(crate) const SAVED_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The first line of a saved log that lacks earlier lines.
-pub const SAVED_GAP: &[u8] = spec::streams::run_output::GAP_LINE;
+pub(crate) const SAVED_GAP: &[u8] = spec::streams::run_output::GAP_LINE;
 
 /// The names of all files that the agent writes for a log. A task can have put links in their place.
 pub fn written_names(file: LogFile) -> [PathBuf; 7] {
@@ -116,7 +119,7 @@ pub fn file_name(file: LogFile) -> &'static Path {
 }
 
 /// The name of the saved log of a container.
-pub fn times_name(file: LogFile) -> PathBuf {
+pub(crate) fn times_name(file: LogFile) -> PathBuf {
     file_name(file).with_extension("times")
 }
 

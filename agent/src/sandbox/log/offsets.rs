@@ -3,8 +3,8 @@
 use std::io::{self, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::RwLock;
 
+use parking_lot::RwLock;
 use rustix::fs::OFlags;
 use spec::wire::LogFile;
 

@@ -17,7 +17,7 @@ use crate::sandbox::ConfinedDir;
 pub const LOG_BYTES_MAX: u64 = 10 * 1024 * 1024;
 
 /// The size of the logs in one sandbox and of their rotated parts, as far as rotation allows them to grow.
-pub fn allowed_bytes(sandbox: &Path) -> u64 {
+pub(crate) fn allowed_bytes(sandbox: &Path) -> u64 {
     let names = LogFile::ALL.map(|file| [file_name(file).to_owned(), rotated_name(file)]);
     let logs = names.iter().flatten().filter_map(|name| std::fs::symlink_metadata(sandbox.join(name)).ok());
     logs.map(|log| log.len().min(LOG_BYTES_MAX)).sum()
@@ -33,7 +33,7 @@ pub fn rotate(sandbox: &Path) -> io::Result<()> {
 
 /// Rotates the logs in one sandbox that are too large. Most are small and need not be opened. `seen` is what the call before this
 /// one has seen of them.
-pub fn rotate_large(sandbox: &Path, seen: &mut SeenLogs) -> io::Result<()> {
+pub(crate) fn rotate_large(sandbox: &Path, seen: &mut SeenLogs) -> io::Result<()> {
     let lengths = LogFile::ALL.into_iter().zip(seen.look(sandbox));
     let large = lengths.filter(|(_, length)| *length > LOG_BYTES_MAX);
     // If one log cannot be rotated, the other one still is.

@@ -112,7 +112,7 @@ fn record_end(sandbox: &Path, file: LogFile, log: LogEnd) -> io::Result<()> {
 
 /// What the agent has seen of the two logs of a task, when it looked at their sizes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SeenLogs {
+pub(crate) struct SeenLogs {
     last: [Option<LogEnd>; 2],
     /// The ends up to which both logs were recorded.
     recorded: [Option<LogEnd>; 2],

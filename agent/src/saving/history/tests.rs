@@ -113,6 +113,17 @@ fn a_counter_that_is_written_at_the_start_and_ends_each_save_costs_only_the_firs
 }
 
 #[test]
+fn a_file_that_gets_an_earlier_time_is_not_written_anew() {
+    let mut program = Program::new();
+    program.write(0, "model", 100);
+    program.write(100, "optimizer", 100);
+    program.wait(100);
+    program.listed.insert("model".into(), FileVersion { inode: 1, size: 100, modified: (1, 0) });
+    program.wait(100);
+    assert_eq!(program.awaited(), None);
+}
+
+#[test]
 fn restored_files_tell_the_next_attempt_what_belongs_together() {
     let mut program = Program::new();
     program.write(0, "model", 100);

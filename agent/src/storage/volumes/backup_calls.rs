@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use backups::{FileContent, NamedFile, OpenSnapshot, Repository, Watch};
-use base::cold::ColdCollect;
 use base::ids::{TaskId, TreeId, TreeKey};
 use blobs::Capture;
 use futures_util::{StreamExt, stream};
@@ -279,8 +278,7 @@ impl BackupWork {
             ready_file(STATE_FILE, in_memory(body)),
             ready_file(KEYS_FILE, in_memory(parts.sealed_keys)),
         ];
-        let groups: BTreeMap<_, _> =
-            parts.uploads.into_iter().map(|key| (key.tree, key.group)).cold_collect();
+        let groups: BTreeMap<_, _> = parts.uploads.into_iter().map(|key| (key.tree, key.group)).collect();
         for (tree, group) in groups {
             for is_manifest in [true, false] {
                 let work = self.clone();

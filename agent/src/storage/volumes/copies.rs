@@ -4,9 +4,7 @@
 use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use std::sync::TryLockError;
 
-use base::cold::ColdSort;
 use base::time::Timestamp;
 use spec::limits::VOLUME_COPIES_LISTED_MAX;
 use spec::task::volumes::VolumeKey;
@@ -43,7 +41,7 @@ impl Volumes {
                 }
             }
         }
-        copies.cold_sort_by(|one, other| one.directory.cmp(&other.directory));
+        copies.sort_by(|one, other| one.directory.cmp(&other.directory));
         copies.truncate(VOLUME_COPIES_LISTED_MAX);
         let is_disk_short = DiskSpace::of(&self.root)?.pressure(headroom, false) != DiskPressure::None;
         Ok(VolumeInventory { copies, is_disk_short })
@@ -145,7 +143,7 @@ impl Volumes {
     /// Deletes volumes that a person has named. Returns those that are gone; none while others are being deleted. The Engine
     /// at `docker_socket` deletes what the agent may not.
     pub fn remove(&self, keys: Vec<VolumeKey>, docker_socket: Option<&Path>) -> Vec<VolumeKey> {
-        let Ok(_one_at_a_time) = self.removing.try_lock() else { return Vec::new() };
+        let Some(_one_at_a_time) = self.removing.try_lock() else { return Vec::new() };
         let is_gone = |key: &VolumeKey| {
             let released = self.release(&self.path(key), ReleaseGround::Requested, docker_socket);
             released
@@ -215,11 +213,8 @@ impl Volumes {
     /// Does `work`, unless a transfer reads or writes the copy.
     fn exclusively(&self, directory: &Path, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let progress = self.progress_at(directory);
-        let mut progress = match progress.try_lock() {
-            Ok(progress) => progress,
-            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            Err(TryLockError::WouldBlock) => return Err(io::Error::other("a transfer still uses the copy")),
-        };
+        let mut progress =
+            progress.try_lock().ok_or_else(|| io::Error::other("a transfer still uses the copy"))?;
         *progress = CopyProgress::default();
         work()
     }

@@ -86,9 +86,7 @@ pub(crate) async fn answer_transfer(
     let key = call.directory.clone();
     let completes = matches!(
         call.action,
-        VolumeAction::Unpack { .. }
-            | VolumeAction::WriteBlocks { is_last: true, .. }
-            | VolumeAction::WriteCompressed { is_last: true, .. }
+        VolumeAction::Unpack { .. } | VolumeAction::WriteCompressed { is_last: true, .. }
     );
     if matches!(call.action, VolumeAction::Compare { .. } | VolumeAction::Unpack { .. }) {
         let key = key.clone();

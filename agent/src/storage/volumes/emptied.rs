@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use base::cold::ColdSort;
 use blobs::Tree;
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::{CopyLabel, EmptiedVolumes, ReleaseGround};
@@ -72,7 +71,7 @@ impl Volumes {
                 && copy.label.key.as_ref() != Some(latest)
                 && copy.label.emptied.as_ref().is_some_and(|emptied| emptied.names == names)
         });
-        earlier.cold_sort_by_key(|copy| copy.label.emptied.as_ref().map(|emptied| emptied.bytes));
+        earlier.sort_by_key(|copy| copy.label.emptied.as_ref().map(|emptied| emptied.bytes));
         earlier.pop();
         earlier.iter().try_for_each(|copy| {
             self.release(&self.root.join(&copy.directory), ReleaseGround::Redundant, None)

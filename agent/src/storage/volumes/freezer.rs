@@ -7,11 +7,11 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use base::cold::ColdCollect;
 use base::ids::TaskId;
+use parking_lot::{Mutex, MutexGuard};
 use spec::task::volumes::VolumeKey;
 use system::files;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, watch};
@@ -52,7 +52,7 @@ impl Freezer {
             gates.insert(key.clone(), Arc::downgrade(&gate));
             gate
         };
-        volumes.cold_collect::<BTreeSet<_>>().into_iter().map(gate).collect()
+        BTreeSet::from_iter(volumes).into_iter().map(gate).collect()
     }
 
     /// Waits until a task may start with these volumes. They are not frozen while the result lives.

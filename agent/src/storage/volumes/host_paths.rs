@@ -172,7 +172,7 @@ impl Volumes {
     }
 
     /// Returns the lock of the links of all copies of a volume.
-    fn link_lock(&self, owner: &str) -> Arc<std::sync::Mutex<super::CopyProgress>> {
+    fn link_lock(&self, owner: &str) -> Arc<parking_lot::Mutex<super::CopyProgress>> {
         self.progress_at(&link_path(&self.path(&VolumeKey::first_of(owner))))
     }
 

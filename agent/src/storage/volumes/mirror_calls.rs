@@ -28,7 +28,7 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(7 * 86_400);
 struct SnapshotHead {
     receipt: SnapshotReceipt,
     volumes: Vec<VolumeHead>,
-    #[serde(default)]
+    /// Whether a zstd frame with changes follows.
     is_compact: bool,
 }
 
@@ -53,12 +53,12 @@ struct VolumeChanges {
 }
 
 impl VolumeChanges {
-    fn write(&self, is_compact: bool, out: &mut dyn Write) -> io::Result<()> {
+    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.manifest)?;
         if !self.moves.is_empty() {
             out.write_all(&edits::encode(&self.moves)?)?;
         }
-        blobs::send_changes(&self.base, &self.new, &self.staged, is_compact, out)
+        blobs::send_changes(&self.base, &self.new, &self.staged, out)
     }
 }
 
@@ -129,9 +129,6 @@ fn send(snapshots: &Snapshots, request: &MirrorRequest, out: &mut dyn Write) -> 
     for (key, old) in keys.iter().zip(&baselines) {
         let mut moves = Vec::new();
         let (capture, staging) = volumes.begin_capture(key, |source, staging| {
-            if !request.takes_moves {
-                return Capture::new(source, staging, Some(old.clone()));
-            }
             let capture;
             (capture, moves) = Capture::with_moves(source, staging, old.clone())?;
             Ok(capture)
@@ -158,16 +155,9 @@ fn send(snapshots: &Snapshots, request: &MirrorRequest, out: &mut dyn Write) -> 
         let ((new, staged), old_manifest) = (capture.into_blocks()?, old.tree.encode());
         let manifest = match new.tree == old.tree {
             true => Vec::new(),
-            false if request.is_compact => SentManifest::difference(&old_manifest, &new.tree.encode())?,
-            false => new.tree.encode(),
+            false => SentManifest::difference(&old_manifest, &new.tree.encode())?,
         };
-        head.is_compact |= request.is_compact && !manifest.is_empty();
-        if !request.is_compact {
-            // A target of 0.5 does not count them itself.
-            let blocks = blobs::needed_blocks(&new.tree, Some(&old.tree));
-            head.receipt.bytes +=
-                manifest.len() as u64 + blocks.iter().map(|block| u64::from(block.bytes)).sum::<u64>();
-        }
+        head.is_compact |= !manifest.is_empty();
         head.volumes.push(VolumeHead {
             baseline: Tree::id_of(&old_manifest),
             manifest_bytes: manifest.len(),
@@ -182,13 +172,11 @@ fn send(snapshots: &Snapshots, request: &MirrorRequest, out: &mut dyn Write) -> 
     }
 
     writeln!(out, "{}", serde_json::to_string(&head)?)?;
-    let write_changes =
-        |out: &mut dyn Write| changes.iter().try_for_each(|volume| volume.write(head.is_compact, out));
-    if !head.is_compact {
-        return write_changes(out).and_then(|()| out.flush());
+    if changes.is_empty() {
+        return out.flush();
     }
     let mut encoder = zstd::Encoder::new(out, COMPRESSION_LEVEL)?;
-    write_changes(&mut encoder)?;
+    changes.iter().try_for_each(|volume| volume.write(&mut encoder))?;
     encoder.finish()?.flush()
 }
 

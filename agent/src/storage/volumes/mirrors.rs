@@ -2,6 +2,9 @@
 //!
 //! A snapshot is first written to a journal, which one rename commits for all its volumes. Only then do the mirrors change, and
 //! whoever reads one first replays what a crash has left. So a mirror is always seen as exactly one snapshot.
+//!
+//! A mirror gets the 8 KiB pages that differ from its last snapshot, and checks each patched block against its hash. A promoted
+//! mirror's label rejects later snapshots.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -30,8 +30,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use spec::app::{App, SharedVolume};
 use spec::task::host_paths::ANCHOR_PREFIX;
 use spec::task::runtime::RuntimeKind;
@@ -137,7 +138,7 @@ impl Volumes {
     }
 
     /// Returns where these shared volumes are.
-    pub fn shared_directories(&self, copies: &[SharedCopy]) -> Vec<SharedDirectory> {
+    pub(crate) fn shared_directories(&self, copies: &[SharedCopy]) -> Vec<SharedDirectory> {
         let places = copies.iter().filter_map(|SharedCopy { key, has_data }| {
             let name = key.shared_name().filter(|name| SharedVolume::is_name(name))?.to_owned();
             Some(SharedDirectory {
@@ -153,7 +154,7 @@ impl Volumes {
     }
 
     /// Creates the new shared volumes of an app at these places. Fails if one that should have data is not there.
-    pub fn create_shared(
+    pub(crate) fn create_shared(
         &self,
         app: &App,
         places: &[SharedDirectory],
@@ -219,13 +220,13 @@ impl Volumes {
     ///
     /// A task can pass a descriptor of its volume to a process that outlives it. A command and a container could then exchange
     /// descriptors through a socket in the volume, which gives root's rights on the machine.
-    pub fn record_runtime(
+    pub(crate) fn record_runtime(
         &self,
         directory: &Path,
         runtime: RuntimeKind,
         may_change: bool,
     ) -> io::Result<Option<String>> {
-        let _one_at_a_time = self.recording.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.recording.lock();
         let (record, runtime) = (runtime_record(directory), runtime.to_string());
         match fs::read_link(&record) {
             Ok(last) if last == Path::new(&runtime) => return Ok(None),
@@ -239,7 +240,7 @@ impl Volumes {
 }
 
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Returns the path of the symbolic link whose target is the name of the recorded runtime. It is beside `directory`, because a volume

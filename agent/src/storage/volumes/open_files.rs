@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::fd::AsRawFd;
 
 use rustix::fs::{AtFlags, CWD, FileType, StatxFlags};
 
@@ -21,6 +22,19 @@ pub(super) fn open_files(tasks: &TaskGroups) -> Option<Vec<u64>> {
         }
     }
     Some(inodes)
+}
+
+/// Whether any process has this file open for writing. The kernel then refuses a lease on it. One that it grants ends with `file`.
+#[allow(unsafe_code, reason = "no library takes leases")]
+pub(super) fn is_open_for_writing(file: &fs::File) -> bool {
+    /// The C library has no constant for this on every target.
+    const F_SETSIG: libc::c_int = 10;
+    // SAFETY: both calls take a number and an open descriptor. A writer that comes meanwhile sends this signal, which is ignored.
+    let leased = unsafe {
+        libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG);
+        libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_RDLCK)
+    };
+    leased < 0 && io::Error::last_os_error().kind() == io::ErrorKind::WouldBlock
 }
 
 fn add_files_of(pid: i32, inodes: &mut Vec<u64>) -> io::Result<()> {
@@ -57,7 +71,6 @@ fn shared_inode(line: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::fd::AsRawFd;
     use std::os::unix::fs::MetadataExt;
 
     use super::*;

@@ -19,6 +19,7 @@ use system::files;
 use transfer::SyncStep;
 
 use super::copies::label_path;
+use super::open_files::is_open_for_writing;
 use crate::host::free_space::{SpaceNeed, check_space};
 use crate::sandbox::ConfinedDir;
 
@@ -45,7 +46,9 @@ pub(super) fn answer(
             let found = paths.iter().map(|path| Fingerprint::of(&volume, Path::new(path)));
             edits::encode(&found.collect::<io::Result<Vec<_>>>()?)
         }
-        SyncStep::Edit => edit(copy, &volume, input, |_| Ok(())).map(|()| Vec::new()),
+        SyncStep::Edit => {
+            edit(copy, &volume, input, |list| refuse_open_files(&volume, list)).map(|()| Vec::new())
+        }
         SyncStep::Replace { writer } => {
             edit(copy, &volume, input, |list| set_aside(copy, key, writer, list)).map(|()| Vec::new())
         }
@@ -83,6 +86,17 @@ fn edit(
         fs::rename(staged.join(RECORD), copy.join(RECORD))
     });
     recorded.and(fs::remove_dir_all(&staged))
+}
+
+/// What a task writes to a file that has been replaced under it is lost.
+fn refuse_open_files(volume: &Path, list: &EditList) -> io::Result<()> {
+    match list.find_replaced(volume, is_open_for_writing)? {
+        Some(path) => Err(io::Error::other(format!(
+            "a task has {} open for writing. Run `clusterctl compose stop` first",
+            path.display()
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Makes a copy of the files that `list` replaces or deletes. It is listed only once it is complete, and is on disk before they go.

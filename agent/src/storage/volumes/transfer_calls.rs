@@ -4,11 +4,12 @@
 
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::limits::MANIFEST_BYTES_MAX;
 use blobs::{BlockReader, BlockRef, BlockSource, Scan, ScanMode, Source, Tree, TreeEntryKind, WriteOptions};
+use parking_lot::Mutex;
 use spec::task::volumes::VolumeKey;
 use system::disk_space::DiskSpace;
 use system::files;
@@ -67,24 +68,18 @@ pub(crate) async fn answer(
                 .await?
                 .into()
         }
-        VolumeAction::ReadBlocks | VolumeAction::ReadCompressed => {
+        VolumeAction::ReadCompressed => {
             let blocks = blobs::decode_refs(&body.into_bytes(LIST_BYTES_MAX).await?)?;
             TransferBody::written_by(move |out| {
                 let progress = locked(&progress);
                 let mut source = progress.scan.as_ref().ok_or_else(restarted)?;
-                if call.action == VolumeAction::ReadBlocks {
-                    return blobs::send_blocks(&blocks, &mut source, out).map(drop);
-                }
+
                 let mut encoder = zstd::Encoder::new(out, COMPRESSION_LEVEL)?;
                 blobs::send_blocks(&blocks, &mut source, &mut encoder)?;
                 encoder.finish()?.flush()
             })
         }
-        VolumeAction::WriteBlocks { pass, is_last } => {
-            body.read_by(move |mut input| write(&path, &mut locked(&progress), pass, is_last, &mut input))
-                .await?;
-            TransferBody::default()
-        }
+
         VolumeAction::WriteCompressed { pass, is_last } => {
             body.read_by(move |input| {
                 write(&path, &mut locked(&progress), pass, is_last, &mut zstd::Decoder::with_buffer(input)?)
@@ -327,7 +322,7 @@ mod tests {
         assert_eq!(tree(&from), tree(&to));
 
         let repeated =
-            call(&to, VolumeAction::WriteBlocks { pass: 1, is_last: true }, TransferBody::default());
+            call(&to, VolumeAction::WriteCompressed { pass: 1, is_last: true }, TransferBody::default());
         assert!(matches!(repeated.await, Err(TransferError::Unavailable(_))));
     }
 

@@ -45,6 +45,7 @@ pub(crate) fn launch(fields: Value) -> LaunchSpec {
         app: Arc::new(app(fields)),
         host_ports: vec![31_000, 31_001, 31_002],
         reserved_ports: Vec::new(),
+        gate: None,
         env: [("PORT0".to_owned(), "31000".to_owned()), ("A".to_owned(), "b=c".to_owned())].into(),
         agent: AgentId::new("x-S0"),
         sandbox: "/data/sandboxes/x".into(),
