@@ -7,6 +7,6 @@ pub mod translate;
 
 pub use error::ComposeError;
 pub use project::{
-    EnvFile, Options, Project, env_file, is_compose_file, load, load_from_memory, naming_directory,
-    normalized_name, pinned_context, project_name,
+    EnvFile, Options, Project, UnsetVariable, env_file, is_compose_file, load, load_from_memory,
+    naming_directory, normalized_name, pinned_context, project_name,
 };

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use base::cold::{ColdCollect, ColdSort};
-
 use super::files::ProjectReader;
 use super::paths::{absolute, clean};
 use super::schema::RESOURCES;
@@ -109,7 +107,7 @@ fn add_defaults(service: &mut ComposeItem, built_image: &str) {
 
 fn sort_hosts(owner: &mut ComposeItem) {
     if let Some(ComposeItem { content: ItemContent::List(hosts), .. }) = owner.get_mut("extra_hosts") {
-        hosts.cold_sort_by(|one, other| one.text().cmp(&other.text()));
+        hosts.sort_by(|one, other| one.text().cmp(&other.text()));
     }
 }
 
@@ -211,8 +209,7 @@ pub(super) fn remove_unused(project: &mut ComposeItem) {
         let routes =
             routes.flat_map(|routes| routes.items().iter().chain([routes])).filter(|_| section == "secrets");
         let passwords = routes.filter_map(|route| route.find(&["basicAuth", "secret"])?.text());
-        let used: BTreeSet<String> =
-            used.map(|(name, _)| name).chain(passwords).map(str::to_owned).cold_collect();
+        let used: BTreeSet<String> = used.map(|(name, _)| name).chain(passwords).map(str::to_owned).collect();
         if let Some(resources) = project.get_mut(section) {
             resources.entries_mut().retain(|name, _| used.contains(name));
         }

@@ -118,8 +118,13 @@ impl<'a> ProjectReader<'a> {
         let path = Path::new(entry.text().unwrap_or(entry.text_of("path")));
         let stored = self.stored_for(path, &self.scopes[0].directory);
         let is_required = entry.flag_of("required") != Some(false) && stored.is_empty();
-        let text = self.text(path, is_required, Some(&entry.at))?.unwrap_or_default();
+        let text = self.text(path, is_required, Some(&entry.at))?;
         let (file, earlier) = (self.start_of(path, entry.at.scope), defined.clone());
+        if !is_required && stored.is_empty() {
+            let name = path.strip_prefix(&self.scopes[0].directory).unwrap_or(path);
+            self.tally.optional_files.insert(name.display().to_string(), text.is_some());
+        }
+        let text = text.unwrap_or_default();
         let outer = [&[&stored], outer].concat();
         self.tally.read_env_file(&text, &file, entry.text_of("format") == "raw", &outer, defined)?;
         let mut own = defined.clone();
@@ -136,7 +141,7 @@ impl<'a> ProjectReader<'a> {
     }
 
     /// Returns the variables of one env file. As in a release, they may refer to the cluster's.
-    pub fn variables_of(&mut self, path: &Path) -> ComposeResult<VariableMap> {
+    pub(crate) fn variables_of(&mut self, path: &Path) -> ComposeResult<VariableMap> {
         let (text, mut defined) = (self.text(path, true, None)?.unwrap_or_default(), VariableMap::new());
         let known = stored::of_file(&self.options.stored, None);
         self.tally.read_import(&text, &self.start_of(path, 0), &known, &mut defined)?;
@@ -234,7 +239,7 @@ impl<'a> ProjectReader<'a> {
     }
 
     /// Returns the name that `-p` or `COMPOSE_PROJECT_NAME` gives.
-    pub fn given_name(&self) -> ComposeResult<Option<String>> {
+    pub(crate) fn given_name(&self) -> ComposeResult<Option<String>> {
         let given = self.options.project_name.as_deref().filter(|name| !name.is_empty());
         match given.or(self.setting("COMPOSE_PROJECT_NAME")) {
             Some(name) if normalized_name(name) != name => Err(ComposeError(format!(
@@ -247,7 +252,7 @@ impl<'a> ProjectReader<'a> {
     }
 
     /// Returns the name that the user has chosen for the project; it is empty if there is none.
-    pub fn chosen_name(&mut self, documents: &[ComposeItem]) -> ComposeResult<String> {
+    pub(crate) fn chosen_name(&mut self, documents: &[ComposeItem]) -> ComposeResult<String> {
         let mut name = self.given_name()?.unwrap_or_default();
         if name.is_empty()
             && let Some(written) = documents.iter().rev().find_map(|document| document.get("name"))

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 use crate::error::{ComposeError, ComposeResult};
@@ -16,6 +16,7 @@ use crate::limits::{EXPANDED_BYTES_MAX, FILE_BYTES_MAX};
 use files::{FILE_NAMES, ProjectReader};
 use print::Notation;
 use tree::{ComposeItem, Position, SizeAllowance};
+pub use variables::UnsetVariable;
 
 mod complete;
 mod convert;
@@ -50,6 +51,11 @@ pub struct Project {
     pub config: Value,
     /// What is probably not meant as it was read, such as a variable that is not set.
     pub warnings: Vec<String>,
+    /// The uses of variables that are not set.
+    pub unset: Vec<UnsetVariable>,
+    /// What a checkout may have or lack, each with whether this one has it: `the variable X` for one with a default that neither
+    /// the shell nor the cluster sets, and `the file X` for an env file that is not required.
+    pub optional_inputs: BTreeMap<String, bool>,
     /// The `x-` keys of each service that has any, which `config` lacks.
     pub extensions: BTreeMap<String, Map<String, Value>>,
     /// The variables of the shell and of `.env`, from which secrets and configs with `environment` take their values.
@@ -252,7 +258,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     if !is_input && path.is_file() {
         return bounded(std::fs::File::open(path)?);
     }
-    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut pipes = PIPES.lock();
     if !pipes.contains_key(path) {
         let bytes = if is_input { bounded(io::stdin()) } else { bounded(std::fs::File::open(path)?) };
         pipes.insert(path.to_owned(), bytes?);
@@ -305,11 +311,20 @@ fn read_project(mut reader: ProjectReader<'_>, options: &Options) -> ComposeResu
     let services = tree.entries_of("services").iter();
     let extensions =
         services.map(|(name, service)| (name.clone(), print::extensions(service, Notation::Json)));
+    let stored = stored::of_file(&options.stored, None);
+    let is_local = |name: &&String| !options.environment.contains_key(*name) && !stored.contains_key(*name);
+    let variables = reader.tally.with_default.iter().filter(is_local);
+    let variables = variables.map(|name| (format!("the variable {name}"), environment.contains_key(name)));
+    let files =
+        reader.tally.optional_files.iter().map(|(name, exists)| (format!("the file {name}"), *exists));
+    let optional_inputs = variables.chain(files).collect();
     Ok(Project {
         name,
         directory: reader.scopes[0].directory.clone(),
         config: print::project(&tree, Notation::Json),
         warnings: reader.tally.warnings.into_iter().chain(reader.differences.warnings()).collect(),
+        unset: reader.tally.unset,
+        optional_inputs,
         extensions: extensions.filter(|(_, keys)| !keys.is_empty()).collect(),
         environment,
         disabled: disabled.into_keys().collect(),

@@ -3,7 +3,6 @@
 use std::cmp::Ordering;
 use std::fmt::Write;
 
-use base::cold::ColdSort;
 use serde_json::{Map, Value};
 
 use super::schema::{KeyShape, PORT, PROJECT, SOFT_AND_HARD};
@@ -70,7 +69,7 @@ fn value(item: &ComposeItem, shape: &KeyShape, format: Notation) -> Value {
         (ItemContent::Map(entries), _) => {
             let mut entries: Vec<_> = entries.iter().collect();
             if format == Notation::Yaml {
-                entries.cold_sort_by(|(one, _), (other, _)| natural_order(one, other));
+                entries.sort_by(|(one, _), (other, _)| natural_order(one, other));
             }
             let entry = |(key, item): (&String, _)| {
                 (key.clone(), value(item, shape.of_key(key).unwrap_or(&KeyShape::Anything), format))

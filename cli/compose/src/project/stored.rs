@@ -24,7 +24,7 @@ pub(super) struct LocalDifferences {
 
 impl LocalDifferences {
     /// Notes the variables of the shell that lose.
-    pub fn of_shell(shell: &VariableMap, stored: &VariableMap) -> Self {
+    pub(crate) fn of_shell(shell: &VariableMap, stored: &VariableMap) -> Self {
         let differing = shell.iter().filter(|(name, value)| stored.get(*name).is_some_and(|it| it != *value));
         Self { overridden: differing.map(|(name, _)| name.clone()).collect(), ..Self::default() }
     }

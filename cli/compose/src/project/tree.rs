@@ -110,7 +110,7 @@ impl ComposeItem {
     }
 
     /// A string, number or boolean as Compose passes it on: `1.10` is `1.1`.
-    pub fn spelled(&self) -> Option<String> {
+    pub(crate) fn spelled(&self) -> Option<String> {
         Some(match &self.content {
             ItemContent::Text(text) => text.clone(),
             ItemContent::Flag(flag) => flag.to_string(),
@@ -143,7 +143,7 @@ impl ComposeItem {
         self.items().iter().chain(self.entries().values())
     }
 
-    pub fn children_mut(&mut self) -> Vec<&mut Self> {
+    pub(crate) fn children_mut(&mut self) -> Vec<&mut Self> {
         match &mut self.content {
             ItemContent::List(items) => items.iter_mut().collect(),
             ItemContent::Map(entries) => entries.values_mut().collect(),
@@ -170,11 +170,11 @@ impl ComposeItem {
         self.get(key).and_then(Self::text).unwrap_or_default()
     }
 
-    pub fn flag_of(&self, key: &str) -> Option<bool> {
+    pub(crate) fn flag_of(&self, key: &str) -> Option<bool> {
         if let ItemContent::Flag(flag) = self.get(key)?.content { Some(flag) } else { None }
     }
 
-    pub fn items_of(&self, key: &str) -> &[Self] {
+    pub(crate) fn items_of(&self, key: &str) -> &[Self] {
         self.get(key).map_or(&[], Self::items)
     }
 
@@ -182,7 +182,7 @@ impl ComposeItem {
         self.get(key).map_or(&NO_ENTRIES, Self::entries)
     }
 
-    pub fn children_of(&mut self, key: &str) -> Vec<&mut Self> {
+    pub(crate) fn children_of(&mut self, key: &str) -> Vec<&mut Self> {
         self.get_mut(key).map(Self::children_mut).unwrap_or_default()
     }
 
@@ -197,7 +197,7 @@ impl ComposeItem {
     }
 
     /// Returns the value of a key, which is set first if it is missing.
-    pub fn or_set(&mut self, key: &str, content: impl Into<ItemContent>) -> &mut Self {
+    pub(crate) fn or_set(&mut self, key: &str, content: impl Into<ItemContent>) -> &mut Self {
         let item = self.at.item(content);
         self.entries_mut().entry(key.to_owned()).or_insert(item)
     }
@@ -254,7 +254,7 @@ impl SizeAllowance {
         Self { limit, used: 0 }
     }
 
-    pub fn spend(&mut self, bytes: usize, at: &Position) -> ComposeResult {
+    pub(crate) fn spend(&mut self, bytes: usize, at: &Position) -> ComposeResult {
         self.used = self.used.saturating_add(bytes);
         if self.used > self.limit {
             return Err(at.error(format_args!("the project expands to more than {} MiB", self.limit >> 20)));

@@ -9,12 +9,29 @@ use crate::limits::{NESTING_MAX, VALUE_BYTES};
 
 pub(crate) type VariableMap = BTreeMap<String, String>;
 
+/// A place where a variable was taken as empty, because it is not set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnsetVariable {
+    /// Its name.
+    pub name: String,
+    /// The setting that uses it, such as `services.web.command`, or the variable of an env file that does.
+    pub key: String,
+    /// The name before the `=`, if the setting has the form `NAME=VALUE`.
+    pub assigned: Option<String>,
+}
+
 /// What reading a project accumulates.
 pub(super) struct ReadingTally {
     pub allowance: SizeAllowance,
     pub warnings: Vec<String>,
-    /// The variables that were already reported as unset.
-    unset: BTreeSet<String>,
+    /// Each use of a variable that has no value and no default.
+    pub unset: Vec<UnsetVariable>,
+    /// The variables that have a default which is not empty.
+    pub with_default: BTreeSet<String>,
+    /// The env files that are not required, each with whether it exists.
+    pub optional_files: BTreeMap<String, bool>,
+    /// The names in `unset`, which are reported once.
+    reported: BTreeSet<String>,
     /// The sources of bind mounts that were written as relative paths.
     pub relative_sources: BTreeSet<PathBuf>,
 }
@@ -22,7 +39,15 @@ pub(super) struct ReadingTally {
 impl ReadingTally {
     pub fn new(bytes_max: usize) -> Self {
         let allowance = SizeAllowance::new(bytes_max);
-        Self { allowance, warnings: Vec::new(), unset: BTreeSet::new(), relative_sources: BTreeSet::new() }
+        Self {
+            allowance,
+            warnings: Vec::new(),
+            unset: Vec::new(),
+            with_default: BTreeSet::new(),
+            optional_files: BTreeMap::new(),
+            reported: BTreeSet::new(),
+            relative_sources: BTreeSet::new(),
+        }
     }
 
     pub fn warn(&mut self, at: &Position, message: impl std::fmt::Display) {
@@ -30,7 +55,7 @@ impl ReadingTally {
     }
 
     /// Replaces the variables in `text`. The first of the `sources` that has a variable decides.
-    pub fn interpolate(
+    pub(crate) fn interpolate(
         &mut self,
         text: &str,
         sources: &[&VariableMap],
@@ -74,6 +99,9 @@ impl ReadingTally {
             let counted = value.filter(|value| !(operation.starts_with(':') && value.is_empty()));
             let operation = operation.strip_prefix(':').unwrap_or(operation);
             let (operator, argument) = operation.split_at(operation.len().min(1));
+            if operator == "-" && !argument.is_empty() {
+                self.with_default.insert(name.to_owned());
+            }
             match (operator, counted) {
                 ("-", None) | ("+", Some(_)) => result += &self.expand(argument, sources, at, depth + 1)?,
                 ("+", None) => {}
@@ -87,7 +115,11 @@ impl ReadingTally {
                     result.push_str(value);
                 }
                 (_, None) => {
-                    if self.unset.insert(name.to_owned()) {
+                    let key = at.key.to_string();
+                    self.allowance.spend(name.len() + key.len(), at)?;
+                    let assigned = text.split_once('=').map(|(assigned, _)| excerpt(assigned).to_string());
+                    self.unset.push(UnsetVariable { name: name.to_owned(), key, assigned });
+                    if self.reported.insert(name.to_owned()) {
                         self.warn(at, format_args!("the variable {name} is not set, so it is empty"));
                     }
                 }
@@ -97,7 +129,7 @@ impl ReadingTally {
     }
 
     /// Adds the variables of an env file to `defined`. In values, those of `outer` take precedence over the file's own.
-    pub fn read_env_file(
+    pub(crate) fn read_env_file(
         &mut self,
         text: &str,
         file: &Position,
@@ -109,7 +141,7 @@ impl ReadingTally {
     }
 
     /// Reads an env file that is to be stored. Its own variables win over the `stored` ones, which they are to replace.
-    pub fn read_import(
+    pub(crate) fn read_import(
         &mut self,
         text: &str,
         file: &Position,

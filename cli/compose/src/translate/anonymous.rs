@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use base::cold::ColdSort;
 use spec::app::{DockerParameter, SharedVolume};
 
 use super::definition::{AppDefinition, SharedMount};
@@ -202,7 +201,7 @@ fn mounts_of(
     // The image of a service that is not deployed now, or only planned, may be unknown.
     let declared = facts.of_images.get(service).cloned();
     let mut declared = declared.unwrap_or_else(|| deployed().map(|mount| mount.target.clone()).collect());
-    declared.cold_sort();
+    declared.sort();
     let declared = declared.into_iter().map(|target| SharedMount { target, ..SharedMount::default() });
 
     let mut covered = own.covered.clone();

@@ -64,6 +64,7 @@ objects! {
         restart: Option<AppRestart>,
         restart_in_place: bool,
         keep_exited: bool,
+        hooks: Option<spec::app::Hooks>,
         run_to_completion: bool,
         start_on_attach: bool,
         schedule: Option<spec::app::AppSchedule>,
@@ -73,6 +74,7 @@ objects! {
         upgrade_strategy: UpgradeStrategy,
         task_kill_grace_period_seconds: Option<u32>,
         task_kill_delay_seconds: Option<u32>,
+        task_drain_seconds: Option<u32>,
     }
 
     #[serde(tag = "type", rename = "DOCKER")]

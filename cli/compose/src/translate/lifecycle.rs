@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::cold::ColdCollect;
 use spec::app::{AppRestart, DependencyCondition, ReleaseOptions, RestartPolicy, VOLUME_GRACE_MILLIS};
 
 use super::definition::{AppDefinition, CheckCommand, ContainerMount, HealthCheck};
@@ -37,8 +36,7 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
     let mut awaited = BTreeSet::new();
     for draft in drafts.iter_mut() {
         let implied = draft.app.dependencies.drain(..);
-        let mut conditions: BTreeMap<_, _> =
-            implied.map(|id| (id, DependencyCondition::Started)).cold_collect();
+        let mut conditions: BTreeMap<_, _> = implied.map(|id| (id, DependencyCondition::Started)).collect();
         for (name, dependency) in draft.service.get("depends_on").entries() {
             dependency.get("required").accept();
             let follows_anyway = draft.service.value["network_mode"] == format!("service:{name}");
@@ -256,6 +254,7 @@ fn read_update(draft: &mut AppDraft<'_>, is_needed: bool) {
         // Its name leads to an address that stays, so nobody has to wait for DNS caches.
         draft.app.task_kill_delay_seconds = Some(1);
     }
+    draft.app.task_drain_seconds = draft.service.get("x-drain").seconds();
     match update.get("failure_action").text().as_deref() {
         Some("rollback") => draft.app.upgrade_strategy.auto_revert = true,
         None | Some("pause") => {}

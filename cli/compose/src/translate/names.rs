@@ -20,7 +20,7 @@ pub fn app_id(project: &str, service: &str) -> String {
 }
 
 /// Whether the shared volume with this id belongs to the user rather than to the project.
-pub fn is_external_volume(id: &str) -> bool {
+pub(crate) fn is_external_volume(id: &str) -> bool {
     id.rsplit('/').next().is_some_and(|name| name.starts_with(EXTERNAL))
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::cold::ColdCollect;
 use spec::app::cluster_network::{
     ALIASES_LABEL, DIRECT_PORTS_LABEL, INTERNAL_LABEL, NAMESPACE_LABEL, NETWORK_NAMES, REPLICAS_LABEL,
     SEGMENTS_LABEL, SEGMENTS_MAX,
@@ -61,7 +60,7 @@ fn join(root: &Setting<'_>, draft: &mut AppDraft<'_>, mut names: BTreeSet<String
     let project = &draft.app.labels[PROJECT_LABEL];
     names.extend(["container_name", "hostname"].into_iter().filter_map(|key| service.get(key).text()));
     names.insert(draft.name.clone());
-    let mut names: BTreeSet<String> = names.iter().map(|name| name.to_ascii_lowercase()).cold_collect();
+    let mut names: BTreeSet<String> = names.iter().map(|name| name.to_ascii_lowercase()).collect();
     // The last part of the id is a name in any case.
     names.remove(&segment(&draft.name));
     let mut labels = BTreeMap::from([

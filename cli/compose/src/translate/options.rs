@@ -53,8 +53,6 @@ const IGNORED: &[(&str, &str)] = &[
 ];
 
 const REFUSED: &[(&str, &str)] = &[
-    ("post_start", "run the command from the entrypoint"),
-    ("pre_stop", "let the entrypoint handle the stop signal"),
     ("use_api_socket", "mount /var/run/docker.sock"),
     ("x-pre_deploy", "make it a service, and depend on it with `condition: service_completed_successfully`"),
 ];
@@ -82,10 +80,11 @@ pub(super) fn read(draft: &mut AppDraft<'_>) {
     }
     ulimits(&service.get("ulimits")).iter().for_each(|limit| draft.parameter("ulimit", limit));
     read_rights(draft);
+    read_hooks(draft);
     IGNORED.iter().for_each(|(key, reason)| service.get(key).ignore(reason));
     REFUSED.iter().for_each(|(key, reason)| service.get(key).refuse(reason));
-    // Profiles have chosen the services, and `up` never attaches.
-    ["profiles", "attach"].iter().for_each(|key| service.get(key).accept());
+    // Profiles have chosen the services, `up` never attaches, and the files of labels are in `labels`.
+    ["profiles", "attach", "label_file"].iter().for_each(|key| service.get(key).accept());
 }
 
 /// Docker's option takes only the program. The other words of the entrypoint go before the command, which has the same effect.
@@ -96,6 +95,26 @@ fn read_command(draft: &mut AppDraft<'_>) {
         draft.parameter("entrypoint", &words.next().unwrap_or_default());
     }
     draft.app.args = words.chain(draft.service.get("command").texts()).collect();
+}
+
+fn read_hooks(draft: &mut AppDraft<'_>) {
+    let hook = |hook: &Setting<'_>| {
+        if hook.get("privileged").flag() {
+            hook.get("privileged")
+                .refuse("a hook has the rights of its service; give that `cap_add` or `privileged`");
+        }
+        let variables = hook.get("environment").entries().into_iter();
+        spec::app::Hook {
+            args: hook.get("command").texts(),
+            user: hook.get("user").text(),
+            working_dir: hook.get("working_dir").text(),
+            env: variables.filter_map(|(name, value)| Some((name, value.text()?))).collect(),
+        }
+    };
+    let [post_start, pre_stop] =
+        ["post_start", "pre_stop"].map(|key| Vec::from_iter(draft.service.get(key).items().iter().map(hook)));
+    let hooks = spec::app::Hooks { post_start, pre_stop };
+    draft.app.hooks = (hooks != spec::app::Hooks::default()).then_some(hooks);
 }
 
 fn read_rights(draft: &mut AppDraft<'_>) {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::cold::ColdCollect;
 use serde_json::{Value, json};
 use spec::app::routing::{BrokenRule, TRAEFIK_LABEL, broken_label_rules, is_traefik};
 
@@ -130,7 +129,7 @@ fn adopt(
     labels: &mut BTreeMap<String, String>,
     shared: &BTreeMap<String, BTreeMap<String, String>>,
 ) -> BTreeSet<String> {
-    let own: BTreeSet<_> = labels.keys().filter_map(|key| defined_by(key)).cold_collect();
+    let own: BTreeSet<_> = labels.keys().filter_map(|key| defined_by(key)).collect();
     let mut pending: Vec<_> = labels
         .iter()
         .filter(|(key, _)| defined_by(key).is_none())

@@ -160,7 +160,7 @@ impl<'a> Setting<'a> {
     }
 
     /// Rejects every key below this one that was not read, apart from the extensions of other programs.
-    pub fn reject_unread(&self) {
+    pub(crate) fn reject_unread(&self) {
         let read = |is_below: bool| {
             let read = self.review.read.borrow();
             let next = read.range(self.keys.clone()..).next();

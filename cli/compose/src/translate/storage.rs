@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 pub use self::folders::{KeptFolder, nested_volume};
 pub use self::named::is_deleted_by_down;
-use base::cold::ColdCollect;
 use spec::task::host_paths::{ANCHOR_PREFIX, ANCHORS_DIRECTORY, anchor_name, holds_no_data};
 
 use super::Surroundings;
@@ -322,7 +321,7 @@ fn share_constraints(drafts: &mut [AppDraft<'_>]) {
     let mut groups: Vec<(BTreeSet<String>, Vec<usize>)> = Vec::new();
     for (index, draft) in drafts.iter().enumerate() {
         let mut volumes: BTreeSet<String> =
-            draft.app.shared_volumes.iter().map(|mount| mount.name.clone()).cold_collect();
+            draft.app.shared_volumes.iter().map(|mount| mount.name.clone()).collect();
         let mut members = vec![index];
         let connected: Vec<_> = groups.extract_if(.., |(other, _)| !other.is_disjoint(&volumes)).collect();
         for (other, others) in connected {

@@ -6,8 +6,6 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use base::cold::ColdCollect;
-
 use super::{LocalStorage, MountSource, ServiceMount, StoragePlan};
 use crate::project::Project;
 use crate::translate::LocalPath;
@@ -58,7 +56,7 @@ impl StoragePlan<'_> {
     pub(super) fn kept_folders(&self, drafts: &[AppDraft<'_>]) -> BTreeSet<PathBuf> {
         let names = self.surroundings.volumes.iter().filter_map(|name| name.strip_prefix(WRITTEN));
         let existing: BTreeSet<PathBuf> =
-            names.map(|name| self.path_named(name)).filter(|path| self.is_folder(path)).cold_collect();
+            names.map(|name| self.path_named(name)).filter(|path| self.is_folder(path)).collect();
         let new = self.local_mounts().filter(|(mount, path)| {
             (!mount.is_read_only || mount.is_persistent == Some(true))
                 && !self.is_copied(&drafts[mount.user], mount, path)

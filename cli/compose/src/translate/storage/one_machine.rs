@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use base::cold::ColdCollect;
-
 use super::{MountSource, ServiceMount};
 use crate::translate::draft::AppDraft;
 
@@ -42,7 +40,7 @@ pub(super) fn read(mounts: &[ServiceMount<'_>], drafts: &mut [AppDraft<'_>]) {
     let members: BTreeSet<usize> = members
         .into_iter()
         .filter(|user| [&[][..], &placement].contains(&&drafts[*user].app.constraints[..]))
-        .cold_collect();
+        .collect();
     for user in members.iter().filter(|_| members.len() > 1) {
         drafts[*user].app.shares_machine = true;
         drafts[*user].app.constraints.clone_from(&placement);
