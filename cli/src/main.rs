@@ -16,9 +16,11 @@ mod command_line;
 #[cfg(feature = "servers")]
 mod daemon;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use commands::args::MastersVerb;
 use commands::args::{CaVerb, ClientArgs, RED, Verb};
 use commands::host::ended_by_signal::{self, EndedBySignal};
 use commands::host::{hidden_tokens, name_lookup};
@@ -73,6 +75,7 @@ fn parse() -> anyhow::Result<(Cli, ArgMatches)> {
             "warning: the token stays in the command line, where others can read it: {error}"
         ));
     }
+    let args = as_last_upgrade_means_it(args);
     let args = settings::expand(args, &Cli::command())?;
     #[cfg(feature = "servers")]
     let args = install::with_defaults(args);
@@ -85,9 +88,17 @@ fn parse() -> anyhow::Result<(Cli, ArgMatches)> {
             exit_with(&error)
         });
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| exit_with(&error));
-    cli.verb = cli.verb.normalized();
+
     contexts::apply_precedence(&mut cli.client, &matches)?;
     Ok((cli, matches))
+}
+
+/// `clusterctl upgrade` of 0.7 tries its backup with the new program, as `restore FILE --name check`.
+fn as_last_upgrade_means_it(mut args: Vec<OsString>) -> Vec<OsString> {
+    if args.len() > 4 && args[1] == "restore" && args[3..5] == ["--name", "check"] {
+        args.insert(1, "masters".into());
+    }
+    args
 }
 
 /// Prints the help, the version or an error of the command line, and ends the process. clap does not break errors between words.
@@ -137,8 +148,8 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
 fn acts_on_this_machine(verb: &Verb) -> bool {
     matches!(
         verb,
-        Verb::Restore(_)
-            | Verb::Recover(_)
+        Verb::Masters { verb: Some(MastersVerb::Restore(_)), .. }
+            | Verb::Masters { verb: Some(MastersVerb::Recover(_)), .. }
             | Verb::Ca { verb: CaVerb::ExportKey { .. } }
             | Verb::Init(_)
             | Verb::Join(_)
@@ -182,8 +193,12 @@ fn run_server(verb: ServerVerb, matches: &ArgMatches) -> anyhow::Result<ExitCode
 #[cfg(feature = "servers")]
 fn run_on_this_machine(client: &ClientArgs, verb: Verb, _: &ArgMatches) -> anyhow::Result<ExitCode> {
     match verb {
-        Verb::Restore(restore) => daemon::restore::run(client.output, restore),
-        Verb::Recover(recover) => daemon::recover::run(client.output, recover),
+        Verb::Masters { verb: Some(MastersVerb::Restore(restore)), .. } => {
+            daemon::restore::run(client.output, restore)
+        }
+        Verb::Masters { verb: Some(MastersVerb::Recover(recover)), .. } => {
+            daemon::recover::run(client.output, recover)
+        }
         Verb::Ca { verb: CaVerb::ExportKey { file, data_dir } } => {
             daemon::tls::export_keys(&file, &data_dir).map(|()| ExitCode::SUCCESS)
         }
@@ -223,7 +238,7 @@ fn works_unread(verb: &Verb) -> bool {
             | Verb::Remote(Machines { verb: Some(Check { .. } | Remove(_) | Replace { .. }) })
             | Verb::Upgrade(_)
             | Verb::Uninstall(_)
-            | Verb::Recover(_)
+            | Verb::Masters { verb: Some(MastersVerb::Recover(_)), .. }
             | Verb::Init(_)
             | Verb::Join(_)
     )

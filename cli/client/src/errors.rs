@@ -28,6 +28,9 @@ pub enum ClientError {
     /// The server at this address has answered with something other than JSON.
     #[error("{}", foreign_answer(.0, StatusCode::OK))]
     NotJson(String),
+    /// The masters are of a release before the last one.
+    #[error("{}", base::releases::too_old("the cluster"))]
+    TooOld,
     /// The answer is JSON, but not of the expected type.
     #[error("the master's answer cannot be read")]
     UnexpectedAnswer(#[from] serde_json::Error),

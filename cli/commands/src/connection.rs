@@ -22,11 +22,11 @@ use crate::output::table::paint;
 use crate::output::terminal::{self, INDENT};
 
 /// The files with the certificate of the CA: for all users of a machine, and for one user.
-pub const SYSTEM_CA: &str = "/etc/gantry/ca.pem";
+pub(crate) const SYSTEM_CA: &str = "/etc/gantry/ca.pem";
 const USER_CA: &str = "ca.pem";
 const CERTIFICATE: &str = "CERTIFICATE";
 /// Variable with the access token of a program. It comes before saved tokens.
-pub const TOKEN_VARIABLE: &str = "CLUSTERCTL_TOKEN";
+pub(crate) const TOKEN_VARIABLE: &str = "CLUSTERCTL_TOKEN";
 /// Maximum time to connect.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time until an installed master that is being started has its socket, and the time between two looks.
@@ -34,10 +34,10 @@ const SOCKET_TIMEOUT: Duration = Duration::from_secs(3);
 const SOCKET_PAUSE: Duration = Duration::from_millis(50);
 
 /// File with the tokens. Only the user can read it.
-pub const TOKENS: &str = "tokens.json";
+pub(crate) const TOKENS: &str = "tokens.json";
 
 /// Returns the saved tokens by the addresses of their masters, as users write them.
-pub fn saved_tokens() -> anyhow::Result<BTreeMap<String, String>> {
+pub(crate) fn saved_tokens() -> anyhow::Result<BTreeMap<String, String>> {
     let Some(file) = settings_file(TOKENS) else { return Ok(BTreeMap::new()) };
     match std::fs::read(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
@@ -130,7 +130,7 @@ pub fn error_lines(error: &anyhow::Error, joined: String) -> Vec<String> {
 
 /// Waits until the master that is installed on this machine has its socket, if that master is being started and the command line
 /// names no other one. `systemctl start` and `restart` return before the socket exists.
-pub async fn wait_for_installed_master(args: &ClientArgs) {
+pub(crate) async fn wait_for_installed_master(args: &ClientArgs) {
     if args.master == [DEFAULT_MASTER] {
         wait_for_socket(Path::new(INSTALLED_SOCKET), SOCKET_TIMEOUT).await;
     }

@@ -6,7 +6,6 @@
 
 mod contents;
 pub mod markdown;
-mod moved;
 mod search;
 
 use std::borrow::Cow;
@@ -41,12 +40,8 @@ pub fn find(path: &str, query: &str) -> Option<SiteFile> {
         "" => "README.md".to_owned(),
         page => format!("{page}.md"),
     };
-    if let Some(page) = moved::page(path) {
-        return Some(SiteFile { content_type: HTML, body: frame("", "", &page).into_bytes().into() });
-    }
     if let Some(text) = source(&name) {
-        let mut page = markdown::render(text, &name);
-        page.html.push_str(&moved::sections(path));
+        let page = markdown::render(text, &name);
         return Some(SiteFile { content_type: HTML, body: frame(&name, "", &page).into_bytes().into() });
     }
     let (content_type, body) = match path {

@@ -63,7 +63,7 @@ pub fn render(text: &str, name: &str) -> RenderedPage {
 }
 
 /// Returns the text of a page's first heading.
-pub fn title_of(text: &str) -> String {
+pub(crate) fn title_of(text: &str) -> String {
     text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or_default().to_owned()
 }
 
@@ -115,7 +115,7 @@ fn id_of(text: &str) -> String {
 }
 
 /// Returns the address of a file of the site.
-pub fn url_of(name: &str) -> String {
+pub(crate) fn url_of(name: &str) -> String {
     match name.strip_suffix(".md") {
         Some("README") => "/docs".to_owned(),
         Some(page) => format!("/docs/{page}"),

@@ -28,13 +28,3 @@ contents.scrollTop = (contents.querySelector("[aria-current]")?.offsetTop ?? 0) 
 nameCells();
 updateTabStops();
 addEventListener("resize", updateTabStops);
-
-// A page lists the new addresses of its sections that went elsewhere. If the whole page has moved, one link has no section.
-const moved = [...document.querySelectorAll("#moved a")];
-const movedSection = moved.find((link) => `#${link.dataset.section}` === location.hash);
-const movedPage = moved.find((link) => link.dataset.section === "");
-if (movedSection) {
-  location.replace(movedSection.href);
-} else if (movedPage) {
-  location.replace(movedPage.href + (movedPage.hash ? "" : location.hash));
-}

@@ -201,7 +201,8 @@ impl SubmitOptions {
         anyhow::ensure!(!script.contains("\r\n"), "the script has DOS line breaks");
         let mut words = vec!["sbatch".to_owned()];
         for line in directives(script) {
-            words.extend(shell_words::split(line).with_context(|| format!("#SBATCH{line}"))?);
+            words
+                .extend(shlex::split(line).with_context(|| format!("#SBATCH{line}: a quote is not closed"))?);
         }
         // Such a word would turn all later options into arguments of the script.
         let mut unknown = Vec::new();

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{RunSummary, RunTaskInfo};
-use base::cold::{ColdCollect, ColdSort};
 use base::time::Timestamp;
 use clap::{Args, ValueEnum};
 use spec::job::{ArrayIndexes, index_name};
@@ -97,7 +96,7 @@ pub fn rows_of(summary: &RunSummary) -> Vec<SlurmRow<'_>> {
         return vec![row(number, Vec::from_iter(index), &*run.status, ended_it.or(tasks.first()).copied())];
     };
     let tasks: BTreeMap<_, _> =
-        run.tasks.iter().filter_map(|task| Some((task.instance.as_deref()?, task))).cold_collect();
+        run.tasks.iter().filter_map(|task| Some((task.instance.as_deref()?, task))).collect();
     let of_position = |position| {
         let index = indexes.at(position);
         let task = tasks.get(&*index_name(index)).copied();
@@ -114,9 +113,9 @@ pub fn rows_of(summary: &RunSummary) -> Vec<SlurmRow<'_>> {
 
 /// Returns the latest task on each machine of a run that is no array. The first one has the script.
 pub(crate) fn node_tasks(summary: &RunSummary) -> Vec<&RunTaskInfo> {
-    let latest = summary.run.tasks.iter().map(|task| (&task.instance, task)).cold_collect::<BTreeMap<_, _>>();
+    let latest = summary.run.tasks.iter().map(|task| (&task.instance, task)).collect::<BTreeMap<_, _>>();
     let mut tasks = Vec::from_iter(latest.into_values());
-    tasks.cold_sort_by_key(|task| task.host.as_deref().map(crate::hosts::sort_key));
+    tasks.sort_by_key(|task| task.host.as_deref().map(crate::hosts::sort_key));
     tasks
 }
 
@@ -201,7 +200,7 @@ pub struct RowFilter {
 }
 
 fn machines(list: &str) -> anyhow::Result<BTreeSet<String>> {
-    Ok(crate::hosts::expand(list)?.into_iter().cold_collect())
+    Ok(crate::hosts::expand(list)?.into_iter().collect())
 }
 
 impl RowFilter {

@@ -2,7 +2,6 @@
 
 use anyhow::Context;
 use api::AgentDetails;
-use base::cold::ColdSort;
 
 use crate::hosts::{compress, expand, sort_key};
 use crate::launch::GRACE_SECONDS;
@@ -14,7 +13,7 @@ use crate::values::duration;
 /// Describes the machines of a list, or all of them.
 pub fn nodes(site: &Site, list: Option<&str>) -> anyhow::Result<String> {
     let mut machines = Vec::from_iter(site.agents.iter().flatten());
-    machines.cold_sort_by_key(|agent| sort_key(&agent.hostname));
+    machines.sort_by_key(|agent| sort_key(&agent.hostname));
     if let Some(list) = list {
         let find = |name: &String| {
             let found = machines.iter().copied().find(|agent| agent.hostname == *name);
@@ -79,7 +78,7 @@ pub fn partitions(site: &Site, name: Option<&str>) -> anyhow::Result<String> {
 
 fn partition(site: &Site, name: &str, is_default: bool) -> String {
     let mut machines = site.machines_of(name);
-    machines.cold_sort_by_key(|agent| sort_key(&agent.hostname));
+    machines.sort_by_key(|agent| sort_key(&agent.hostname));
     let sum = |amount: fn(&AgentDetails) -> u64| machines.iter().map(|agent| amount(agent)).sum::<u64>();
     let (cpus, mem) = (sum(|agent| agent.capacity.cpus as u64), size_text(sum(|agent| agent.capacity.mem)));
     let (count, gpus) = (machines.len(), gpus_item(sum(|agent| agent.capacity.gpus)));

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
 use api::AgentDetails;
-use base::cold::{ColdCollect, ColdSort};
 
 use crate::hosts::{self, counts, divide};
 use crate::options::SubmitOptions;
@@ -98,7 +97,8 @@ impl Shape {
         machines: Option<&mut Vec<&AgentDetails>>,
     ) -> anyhow::Result<Self> {
         let named = hosts::expand(options.nodelist.as_deref().unwrap_or_default())?
-            .cold_collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect::<BTreeSet<_>>()
             .len() as u32;
         let needed = options.ntasks.zip(options.ntasks_per_node).or(options.gpus.zip(options.gpus_per_node));
         let needed = needed.map_or(1, |(all, each)| all.div_ceil(each.max(1))).max(named).clamp(1, TASKS_MAX);
@@ -114,7 +114,7 @@ impl Shape {
         let is_exclusive = options.exclusive.as_deref() == Some("");
         for mut shape in (min..=max.min(machines.len() as u32)).map(|nodes| Self::on(options, nodes)) {
             let mut large = Vec::from_iter(machines.iter().copied().filter(|agent| shape.fits(agent)));
-            large.cold_sort_by_key(|agent| agent.capacity.cpus as u32);
+            large.sort_by_key(|agent| agent.capacity.cpus as u32);
             let sizes =
                 large.chunk_by(|a, b| !is_exclusive || a.capacity.cpus as u32 == b.capacity.cpus as u32);
             let Some(alike) =

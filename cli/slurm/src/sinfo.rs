@@ -1,7 +1,6 @@
 //! The output of `sinfo`.
 
 use api::AgentDetails;
-use base::cold::ColdSort;
 use clap::{Arg, ArgAction, Parser};
 
 use crate::hosts::{compress, sort_key};
@@ -180,7 +179,7 @@ impl Sinfo {
             let (shown, mut machines) =
                 (format!("{name}{}", if *name == names[0] { "*" } else { "" }), site.machines_of(name));
             machines.retain(is_listed);
-            machines.cold_sort_by_key(|agent| sort_key(&agent.hostname));
+            machines.sort_by_key(|agent| sort_key(&agent.hostname));
             let is_about_machines = self.node || self.list_reasons || self.nodes.is_some();
             for some in
                 machines.chunks(1).chain((machines.is_empty() && !is_about_machines).then_some(&[][..]))

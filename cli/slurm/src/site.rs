@@ -3,7 +3,6 @@
 use anyhow::{Context, bail, ensure};
 pub use api::host_lists::is_selector;
 use api::{AgentDetails, PolicyInfo};
-use base::cold::ColdSort;
 
 use crate::hosts;
 
@@ -39,7 +38,7 @@ impl Site {
     pub(crate) fn partitions(&self) -> Vec<(&str, &str)> {
         let (mut all, default) = (entries(self.policy.partitions.as_ref()), self.default_partition());
         all.retain(|(name, _)| *name != DEFAULT_PARTITION || default == Some(name));
-        all.cold_sort_by_key(|(name, _)| default != Some(name));
+        all.sort_by_key(|(name, _)| default != Some(name));
         all
     }
 

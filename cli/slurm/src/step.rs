@@ -207,7 +207,7 @@ pub fn tasks_of(
 fn program_of(programs: &str, rank: u32) -> anyhow::Result<Vec<String>> {
     for line in programs.lines() {
         let invalid = || format!("--multi-prog: write TASKS PROGRAM [ARGUMENTS], not: {line}");
-        let words = shell_words::split(line).with_context(invalid)?;
+        let words = shlex::split(line).with_context(invalid)?;
         let Some((ranks, command)) = words.split_first() else { continue };
         ensure!(!command.is_empty(), invalid());
         let offset = if ranks == "*" {

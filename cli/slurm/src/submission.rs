@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use api::AgentDetails;
-use base::cold::{ColdCollect, ColdSort};
 use base::ids::{GroupId, JobId};
 use spec::app::EnvValue;
 use spec::job::{
@@ -29,6 +27,8 @@ use crate::values::gpu_item;
 const MEETING_PORTS: std::ops::Range<u64> = 61_000..65_536;
 /// Linux passes no variable of 128 KiB to a program.
 const LAUNCH_BYTES_MAX: usize = 127 << 10;
+/// Tells a token from a name that begins like one.
+const TOKEN_BYTES_MIN: usize = 40;
 /// The label and variable that a job has if it must not start again.
 pub const NO_REQUEUE: &str = "SLURM_NO_REQUEUE";
 
@@ -96,7 +96,7 @@ pub fn job_at(
 ) -> anyhow::Result<Job> {
     let (id, partitions) = id_and_partitions(site, options, origin, notes)?;
     let mut among = Vec::from_iter(partitions.iter().flat_map(|name| site.machines_of(name)));
-    among.cold_sort_by_key(|agent| &agent.id);
+    among.sort_by_key(|agent| &agent.id);
     among.dedup_by_key(|agent| &agent.id);
     let mut machines = site.agents.as_ref().map(|all| allowed(options, all, among)).transpose()?;
     let shape = Shape::of(options, machines.as_mut())?;
@@ -110,7 +110,7 @@ pub fn job_at(
         "a job has at most {} machines",
         spec::limits::GANG_HOSTS_MAX
     );
-    let hosts = machines.iter().flatten().map(|agent| agent.hostname.as_str()).cold_collect::<BTreeSet<_>>();
+    let hosts = machines.iter().flatten().map(|agent| agent.hostname.as_str()).collect::<BTreeSet<_>>();
     let is_used =
         |name: &&String| site.machines_of(name).iter().any(|agent| hosts.contains(&*agent.hostname));
     let partition = partitions.iter().find(is_used).unwrap_or(&partitions[0]);
@@ -219,7 +219,7 @@ pub fn job_at(
     // A supervisor of 0.5 would run one task, and has to fail instead.
     let since = if nodes > 1 || shape.tasks > Some(1) || launch.input.is_some() { " --steps" } else { "" };
     let run = &mut job.run;
-    let program = shell_words::quote(&origin.program);
+    let program = system::shell::quote(&origin.program);
     run.cmd = Some(format!("p={program}; [ -x \"$p\" ] || p=clusterctl; exec \"$p\" slurm supervise{since}"));
     run.env.insert(LAUNCH_VARIABLE.to_owned(), EnvValue::Plain(encoded));
     run.gpus = gpus;
@@ -239,8 +239,7 @@ pub fn job_at(
         .map(|agent| agent.hostname.as_str())
         .filter(|host| !hosts.contains(host));
     let excluded = crate::hosts::expand(options.exclude.as_deref().unwrap_or_default())?;
-    let others =
-        Vec::from_iter(others.chain(excluded.iter().map(String::as_str)).cold_collect::<BTreeSet<_>>());
+    let others = Vec::from_iter(others.chain(excluded.iter().map(String::as_str)).collect::<BTreeSet<_>>());
     let named = crate::hosts::expand(options.nodelist.as_deref().unwrap_or_default())?;
     let hosts =
         if machines.is_some() { Vec::from_iter(hosts) } else { named.iter().map(String::as_str).collect() };
@@ -297,11 +296,6 @@ fn constraints(only: &[&str], others: &[&str]) -> Vec<JobConstraint> {
         .collect()
 }
 
-/// Fails if the options name an unknown machine, or if their job would wait even in an idle cluster. [`job_at`] checks that too.
-pub fn check_machines(options: &SubmitOptions, _job: &Job, agents: &[AgentDetails]) -> anyhow::Result<()> {
-    Shape::of(options, Some(&mut allowed(options, agents, agents.iter().collect())?)).map(drop)
-}
-
 fn launch_of(
     options: &SubmitOptions,
     script: Option<String>,
@@ -322,8 +316,13 @@ fn launch_of(
     if has_default_threads(&own) {
         own.remove(THREADS_VARIABLE);
     }
-    // Colleagues can read a job's variables.
-    own.retain(|name, _| !is_of_job(name) && name != "CLUSTERCTL_TOKEN");
+    // A definition is stored, and is in backups. Tokens and shared contexts are known by their form, whatever their variable is called.
+    let is_credential = |name: &str, value: &str| {
+        let forms = ["gantry-context:", "gantry-access-", "gantry-master-", "gantry-agent-"];
+        name == "CLUSTERCTL_TOKEN"
+            || forms.iter().any(|form| value.starts_with(form) && value.len() > TOKEN_BYTES_MIN)
+    };
+    own.retain(|name, value| !is_of_job(name) && !is_credential(name, value));
     let chdir =
         options.chdir.as_ref().map(|path| Path::new(&origin.directory).join(path).display().to_string());
     let mut arguments = Vec::new();

@@ -20,7 +20,7 @@ fn submit(directives: &str, variables: &[(&str, &str)], arguments: &str) -> anyh
     let script = format!("#!/bin/sh\n#SBATCH {directives}\ntrue\n#SBATCH --late");
     let variables: Variables =
         variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    let options = SubmitOptions::of_script(&script, &variables, &shell_words::split(arguments)?)?;
+    let options = SubmitOptions::of_script(&script, &variables, &shlex::split(arguments).unwrap())?;
     job_of(
         &options,
         Some(script),
@@ -195,10 +195,9 @@ fn steps_side_by_side_get_different_gpus_and_then_wait() {
         cpus: 8,
         gpus: vec![format!("{name}0"), format!("{name}1")],
     });
-    let options = SubmitOptions::of_srun(
-        &shell_words::split("srun -n1 -K1 --wait=9 --gres gpu:1 train --wait").unwrap(),
-    )
-    .unwrap();
+    let options =
+        SubmitOptions::of_srun(&shlex::split("srun -n1 -K1 --wait=9 --gres gpu:1 train --wait").unwrap())
+            .unwrap();
     let (job, mut taken, mut seen) = (Variables::new(), Vec::new(), Vec::new());
     while let Some(shares) = lay_out(&options, &job, &nodes, &taken).unwrap() {
         let task = tasks_of(&options, &job, &nodes, 0, &shares, None).unwrap().remove(0);

@@ -218,7 +218,7 @@ pub struct MasterArgs {
     #[arg(long, default_value_t = master::context::options::RELAY_LIMIT, value_parser = mebibytes::<u32>, value_name = "MiB")]
     pub relay_limit: u32,
     /// Keep the cluster at this feature level, for `clusterctl upgrade`.
-    #[arg(long, hide = true, value_parser = clap::value_parser!(u8).range(16..))]
+    #[arg(long, hide = true, value_parser = held_level)]
     pub hold_level: Option<u8>,
     /// How long an agent may be disconnected before its tasks are marked unreachable. The session of an unresponsive machine
     /// times out after 10 s.
@@ -289,8 +289,8 @@ pub struct AgentArgs {
     /// MiB per second that this agent sends to other agents in all; 0 for no limit.
     #[arg(long, default_value_t = 0, value_parser = mebibytes::<u32>, value_name = "MiB")]
     pub transfer_limit: u32,
-    /// Store only what agents of this feature level read, for `clusterctl upgrade`.
-    #[arg(long, hide = true, value_parser = clap::value_parser!(u8).range(16..))]
+    /// `clusterctl upgrade` passes it to masters and agents alike. An agent stores nothing that the last release would misread.
+    #[arg(long, hide = true, value_parser = held_level)]
     pub hold_level: Option<u8>,
     /// Remove all tasks, the ingress and the network, and exit, for `clusterctl uninstall`.
     #[arg(long, hide = true)]
@@ -406,4 +406,12 @@ pub struct HollowArgs {
     /// Have the simulated agents join the cluster network and accept transfers, and the first N also take the routing table.
     #[arg(long = "hollow-ingresses", value_name = "N", requires = "count")]
     pub ingresses: Option<u32>,
+}
+
+fn held_level(text: &str) -> Result<u8, String> {
+    let level = text.parse().map_err(|_| "it must be a number")?;
+    if level < base::releases::OLDEST_LEVEL {
+        return Err(base::releases::too_old("the cluster"));
+    }
+    Ok(level)
 }

@@ -42,16 +42,6 @@ pub enum AnyVerb {
     Client(Verb),
 }
 
-impl AnyVerb {
-    /// Turns an earlier spelling of a command into today's.
-    pub fn normalized(self) -> Self {
-        match self {
-            Self::Client(verb) => Self::Client(verb.normalized()),
-            Self::Server(verb) => Self::Server(verb),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;

@@ -44,6 +44,16 @@ const FOREIGN_VERBS: &[(&[&str], &str)] = &[
         "`clusterctl rollback APP` rolls back, and `clusterctl restart APP` replaces all tasks",
     ),
     (&["history"], "`clusterctl releases list APP` lists the versions of an app"),
+    (&["show"], "`clusterctl apps show APP` prints the definition of an app"),
+    (
+        &["backup"],
+        "`clusterctl backups` shows the backups of volumes, and `clusterctl masters backup FILE` saves the masters' state",
+    ),
+    (
+        &["restore", "recover"],
+        "`clusterctl backups restore NAME` restores a volume, and `clusterctl masters --help` has the commands for lost masters",
+    ),
+    (&["notify"], "`clusterctl alerts` lists the channels for notifications"),
     (&["sh", "shell", "ssh"], "`clusterctl exec APP -- sh` opens a shell in a task"),
     (
         &["node", "nodes", "cordon", "drain", "uncordon"],
@@ -225,8 +235,21 @@ mod tests {
         let error = error_of("clusterctl tokens reset");
         assert!(error.contains(RESET_TOKEN) && !error.contains("similar"), "{error}");
         assert!(!error_of("clusterctl ca reset").contains("lost token"));
-        let created = Cli::command().try_get_matches_from(["clusterctl", "token", "create", "admin"]);
+        let created = Cli::command().try_get_matches_from(["clusterctl", "tokens", "create", "admin"]);
         assert!(created.is_ok(), "{created:?}");
+    }
+
+    #[test]
+    fn a_verb_without_its_noun_gets_the_whole_command() {
+        for (verb, command) in [
+            ("show", "apps show"),
+            ("backup", "masters backup"),
+            ("recover", "masters --help"),
+            ("notify", "alerts"),
+        ] {
+            let error = error_of(&format!("clusterctl {verb}"));
+            assert!(error.contains(&format!("`clusterctl {command}")), "{error}");
+        }
     }
 
     #[test]

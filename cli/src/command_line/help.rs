@@ -20,7 +20,7 @@ pub(super) const GROUPS: [(&str, &str, &str); 7] = [
         "acme ingress network maintenance-mode error-pages",
     ),
     ("Cluster", "machines agents masters reboot alerts tokens", "rebalance"),
-    ("Access", "", "login env policies quotas audit ca"),
+    ("Access", "", "login env firewall policies quotas audit ca"),
 ];
 
 /// clap has only one list of commands, so this one takes its place.

@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use base::cold::ColdSort;
 use client::{MasterClient, app_path};
 use commands::args::ClientArgs;
-use commands::host::shell::quote;
 use commands::ids::{short_deployment, short_task, url_segment};
 use futures_util::future::join_all;
 use serde_json::{Map, Value};
+use system::shell::quote;
 use tokio::time::timeout;
 
 use super::completion::NamedThing;
@@ -36,7 +35,7 @@ pub fn known_names(args: &ClientArgs, things: &[NamedThing], app: &str, beginnin
     let mut names = found.unwrap_or_default().concat();
     // Shells put the name into the line as it is.
     names.retain(|name| name.starts_with(beginning) && quote(name) == *name);
-    names.cold_sort();
+    names.sort();
     names.dedup();
     names
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use clap::error::ErrorKind;
-use clap::{Command, CommandFactory, Parser};
+use clap::{Command, CommandFactory};
 use regex::Regex;
 
 use super::help::GROUPS;
@@ -24,41 +24,6 @@ fn the_help_lists_each_command_once_and_on_one_line() {
         shown.iter().map(|verb| verb.get_about().unwrap().to_string()).filter(|it| it.len() > 64),
     );
     assert!(long.is_empty(), "{long:?}");
-}
-
-#[test]
-fn earlier_spellings_mean_the_same() {
-    let meaning = |line: &str| {
-        format!(
-            "{:?}",
-            Cli::try_parse_from(format!("clusterctl {line}").split(' ')).unwrap().verb.normalized()
-        )
-    };
-    for (earlier, present) in [
-        ("apps -w", "apps list -w"),
-        ("show a", "apps show a"),
-        ("remove a --detach", "apps remove a --no-wait"),
-        ("versions a", "releases list a"),
-        ("deployments --cancel a --force", "deployments cancel a --force"),
-        ("deployments --retry a", "deployments retry a"),
-        ("queue --retry a", "queue retry a"),
-        ("jobs --start list", "jobs start list"),
-        ("jobs --save a --allow-unknown", "jobs save a --allow-unknown"),
-        ("jobs --remove a --wipe", "jobs remove a --wipe"),
-        ("maintenance a on --allow b", "maintenance-mode enable a --allow b"),
-        ("maintenance a off", "maintenance-mode disable a"),
-        ("error-page a b", "error-pages set a b"),
-        ("error-page a --remove", "error-pages remove a"),
-        ("backup a", "masters backup a"),
-        ("restore a --name b --data-dir c", "masters restore a --name b --data-dir c"),
-        ("recover --name b --data-dir c", "masters recover --name b --data-dir c"),
-        ("notify test a", "alerts test a"),
-        ("compose up --wait-timeout 1 --dry-run", "compose up --timeout 1 --plan"),
-        ("volumes failover a --dry-run", "volumes failover a --plan"),
-        ("run --detach -- a", "run --no-wait -- a"),
-    ] {
-        assert_eq!(meaning(earlier), meaning(present));
-    }
 }
 
 /// Returns the first word that the help does not list, although the program accepts it.
@@ -138,7 +103,7 @@ fn parses(cli: &mut Command, words: &[&str]) -> bool {
 fn each_command_that_the_product_prints_can_be_pasted_and_has_the_listed_spelling() {
     let mut cli = Cli::command();
     assert!(!parses(&mut cli, &["volumes", "failover"]) && !parses(&mut cli, &["scale", "{app}", "many"]));
-    assert_eq!(unlisted(&cli, &["jobs", "--start", "a"]), Some("--start"));
+    assert_eq!(unlisted(&cli, &["run", "--detach"]), Some("--detach"));
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut paths =
         ["cli", "libs", "agent/src", "scheduler", "contrib/prometheus"].map(|path| root.join(path)).to_vec();
@@ -161,10 +126,7 @@ fn each_command_that_the_product_prints_can_be_pasted_and_has_the_listed_spellin
         // A text goes on in the next line after a backslash.
         let code =
             Vec::from_iter(lines.filter(|line| !line.starts_with("//"))).join("\n").replace("\\\n", "");
-        let is_stored = ["scheduler/state", "libs/model/spec/src/policy"]
-            .iter()
-            .any(|it| path.starts_with(root.join(it)));
-        let code = if is_stored { spec::explain::spelling::respelt(&code) } else { code };
+
         for found in command.captures_iter(&template.replace_all(&code, "{}")) {
             // Markup goes on with a value after a space.
             let words = Vec::from_iter(
@@ -176,8 +138,8 @@ fn each_command_that_the_product_prints_can_be_pasted_and_has_the_listed_spellin
             let words =
                 [&words[..], if path.starts_with(root.join("scheduler/ui")) { &["NAME"] } else { &[] }]
                     .concat();
-            let is_for_0_3 = path.ends_with("feature_level.rs");
-            if !parses(&mut cli, &words) || unlisted(&cli, &words).is_some() && !is_for_0_3 {
+
+            if !parses(&mut cli, &words) || unlisted(&cli, &words).is_some() {
                 wrong.push(format!("{}: {}", path.strip_prefix(&root).unwrap().display(), &found[1]));
             }
             count += 1;

@@ -38,7 +38,7 @@ pub async fn run(args: AgentArgs) -> anyhow::Result<ExitCode> {
             .await?;
         return Ok(ExitCode::SUCCESS);
     }
-    args.hold_level.into_iter().for_each(agent::held_level::hold);
+
     let count = args.hollow.count;
     ensure!(count.is_none() || args.runtime == RuntimeArg::Hollow, "--hollow needs --runtime hollow");
     if let Some(count) = count {

@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use commands::host::shell::quote;
 use commands::output::terminal;
 use routes::{ListenAddress, ListenerKind};
 use spec::task::runtime::Runtimes;
+use system::shell::quote;
 
 use super::data_dir::DevDataDir;
 
@@ -28,14 +28,8 @@ pub struct DevAddresses<'a> {
     pub ingress: &'a [ListenAddress],
 }
 
-/// Returns the text. `is_root` says that this process has the rights of root.
-pub fn text(
-    addresses: &DevAddresses<'_>,
-    agents: u8,
-    runtimes: &Runtimes,
-    data_dir: &DevDataDir,
-    is_root: bool,
-) -> String {
+/// Returns the text.
+pub fn text(addresses: &DevAddresses<'_>, agents: u8, runtimes: &Runtimes, data_dir: &DevDataDir) -> String {
     let DevAddresses { masters, socket, domain, ingress } = *addresses;
     let Some(((http, dns), others)) = masters.split_first() else { return String::new() };
     let mut text = String::from("Gantry is up: ");
@@ -61,11 +55,6 @@ pub fn text(
     }
     let _ = writeln!(text, "  tasks  {}", terminal::printable(&tasks(runtimes)));
     let _ = writeln!(text, "  data   {}\n", data_dir.path.display());
-    let runs_commands = !runtimes.hollow && (runtimes.docker.is_none() || runtimes.process.is_none());
-    if is_root && runs_commands && socket.is_none() {
-        text.push_str("All users of this machine can run commands as root here. ");
-        text.push_str("A new cluster with `--tls` keeps others out.\n");
-    }
     if let Some(socket) = socket {
         let address = quote(&format!("unix:{}", socket.display()));
         let _ = writeln!(text, "In other terminals: export CLUSTERCTL_MASTER={address}");
@@ -119,35 +108,7 @@ mod tests {
         let masters = &all[..if temporary { 1 } else { 3 }];
         let ingress =
             &[ListenAddress { kind: ListenerKind::Http, address: "127.0.0.1:7080".parse().unwrap() }];
-        text(
-            &DevAddresses { masters, socket: None, domain: "dc1.mesos", ingress },
-            1,
-            &runtimes,
-            &data_dir,
-            false,
-        )
-    }
-
-    #[test]
-    fn a_cluster_of_root_says_that_others_can_use_it_and_how_to_keep_them_out() {
-        let data_dir = DevDataDir { path: "/var/x".into(), temporary: true, _lock: None };
-        let master: (SocketAddr, SocketAddr) =
-            ("127.0.0.1:80".parse().unwrap(), "127.0.0.1:53".parse().unwrap());
-        let warns = |is_root, hollow, socket| {
-            let runtimes = Runtimes { docker: None, process: None, hollow };
-            let text = text(
-                &DevAddresses { masters: &[master], socket, domain: "mesos", ingress: &[] },
-                1,
-                &runtimes,
-                &data_dir,
-                is_root,
-            );
-            text.contains("run commands as root here. A new cluster with `--tls` keeps others out")
-        };
-        assert!(warns(true, false, None));
-        assert!(!warns(false, false, None), "the user is not root");
-        assert!(!warns(true, true, None), "nothing is started");
-        assert!(!warns(true, false, Some(Path::new("/s"))), "it uses TLS");
+        text(&DevAddresses { masters, socket: None, domain: "dc1.mesos", ingress }, 1, &runtimes, &data_dir)
     }
 
     #[test]

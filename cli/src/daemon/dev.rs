@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use agent::options::{AgentOptions, CapacityOptions, IngressChoice, NetworkChoice, parse_ports};
 use anyhow::{Context, ensure};
 use commands::host::ended_by_signal::StopSignals;
-use commands::host::shell::quote;
 use commands::output::terminal;
 use dns::ForwardSettings;
 use futures_util::future::{join_all, select_all};
@@ -20,6 +19,7 @@ use master::context::options::MasterOptions;
 use planner::control::ControlSettings;
 use scheduler::master::{Master, MasterSetup, MasterStart};
 use state::{Agent, Presence, RoutingScope};
+use system::shell::quote;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
@@ -171,9 +171,8 @@ async fn announce_when_up(args: &DevArgs, data_dir: &DevDataDir, masters: &[Mast
     let socket = masters[0].cluster().options.socket.clone();
     let masters: Vec<_> = masters.iter().map(at).collect();
     let (socket, domain) = (socket.as_deref(), &args.names.dns_domain);
-    let is_root = rustix::process::geteuid().is_root();
     let addresses = banner::DevAddresses { masters: &masters, socket, domain, ingress: &ingress };
-    let mut text = banner::text(&addresses, args.agents, &runtimes, data_dir, is_root);
+    let mut text = banner::text(&addresses, args.agents, &runtimes, data_dir);
     if let Some(name) = commands::contexts::Saved::load().ok().and_then(|saved| saved.current) {
         text += &format!(
             "\nCommands go to the context {name}, not here, until you run `clusterctl contexts use local`."
@@ -265,6 +264,7 @@ fn master_setup(
             socket: args.tls.then(|| data_dir.master_dir(number).join(tls::SOCKET_FILE)),
             docs: docs_file,
             is_network_on_demand: true,
+            is_personal: !args.tls,
             routing_scope: if has_ingress(args) {
                 RoutingScope::WithLocalhost
             } else {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use backups::{Repository, Watch};
-use base::cold::ColdCollect;
 use base::time::Timestamp;
 use commands::backup_target;
 use commands::output::terminal;
@@ -87,8 +86,7 @@ pub fn restore(
 /// Refuses to put backups in the place of volumes whose machines still run, since those have newer data.
 fn check_machines_are_gone(state: &State) -> anyhow::Result<()> {
     let holders = state.volumes.values().filter_map(|claim| state.agents.get(&claim.agent));
-    let mut machines: BTreeMap<_, _> =
-        holders.map(|agent| (agent.info.ip, &agent.info.hostname)).cold_collect();
+    let mut machines: BTreeMap<_, _> = holders.map(|agent| (agent.info.ip, &agent.info.hostname)).collect();
     // Such an address was that of the old machine only there.
     machines.retain(|ip, _| !ip.is_loopback());
     let survivors = std::thread::scope(|scope| {
@@ -113,7 +111,7 @@ fn choose(mut snapshots: Vec<BackupSnapshot>, at: Option<Timestamp>) -> anyhow::
     });
     // The latest may be that of an empty cluster, which somebody has pointed at the target after the loss.
     let clusters: BTreeMap<_, _> =
-        snapshots.iter().map(|snapshot| (snapshot.origin.split('.').next(), snapshot.at)).cold_collect();
+        snapshots.iter().map(|snapshot| (snapshot.origin.split('.').next(), snapshot.at)).collect();
     let choices: String = clusters
         .iter()
         .map(|(id, at)| format!("\n  --at {at} for the cluster {}", id.unwrap_or_default()))

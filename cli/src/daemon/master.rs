@@ -6,7 +6,6 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
-use base::cold::ColdCollect;
 use commands::host::ended_by_signal::StopSignals;
 use consensus::store::DiskStore;
 use dns::{ForwardSettings, ZoneSettings};
@@ -59,6 +58,7 @@ pub async fn run(args: MasterArgs) -> anyhow::Result<ExitCode> {
             label: args.rest.label,
             routing_scope: state::RoutingScope::Declared,
             is_network_on_demand: false,
+            is_personal: false,
             relay_limit: args.relay_limit,
             held_level: args.hold_level,
         },
@@ -161,7 +161,7 @@ pub(super) fn forward_settings(
 
 /// Converts the options that decide which app definitions are accepted.
 pub(super) fn features(args: &DocumentArgs) -> anyhow::Result<Features> {
-    let enabled: BTreeSet<String> = args.enable_features.iter().cloned().cold_collect();
+    let enabled: BTreeSet<String> = args.enable_features.iter().cloned().collect();
     if let Some(unknown) = enabled.iter().find(|name| !FEATURE_NAMES.contains(&name.as_str())) {
         bail!("unknown feature `{unknown}`: choose from {}", FEATURE_NAMES.join(", "));
     }

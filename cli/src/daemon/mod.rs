@@ -39,7 +39,7 @@ pub const DEFAULT_LOG_FILTER: &str = "info";
 pub fn start_log(default_filter: &str) {
     let filter = std::env::var("GANTRY_LOG")
         .ok()
-        .and_then(|given| EnvFilter::builder().parse(with_current_targets(&given)).ok())
+        .and_then(|given| EnvFilter::builder().parse(given).ok())
         .unwrap_or_else(|| EnvFilter::new(default_filter));
     let terminal = std::io::stderr().is_terminal();
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| LogOutput).with_ansi(terminal).init();
@@ -58,22 +58,6 @@ pub fn block_on(
     let code = runtime.block_on(daemon);
     runtime.shutdown_timeout(Duration::from_secs(2));
     code
-}
-
-/// Rewrites the targets of 0.3.0, in which the layers of the scheduler were modules of one crate, and the agent had fewer folders.
-fn with_current_targets(filter: &str) -> String {
-    filter
-        .replace("gantry_scheduler::consensus", "gantry_scheduler_consensus")
-        .replace("gantry_scheduler::api", "gantry_scheduler_rest")
-        .replace("gantry_scheduler::agent_sessions", "gantry_scheduler_master::agent_sessions")
-        .replace("gantry_scheduler::certificates", "gantry_scheduler_master::certificates")
-        .replace("gantry_scheduler::membership", "gantry_scheduler_master::quorum::membership")
-        .replace("gantry_scheduler::peers", "gantry_scheduler_master::quorum::peers")
-        .replace("gantry_agent::runtime::", "gantry_agent::runtimes::")
-        .replace("gantry_agent::checks", "gantry_agent::probes")
-        .replace("gantry_agent::certificates", "gantry_agent::connection::certificates")
-        .replace("gantry_agent::data_dir", "gantry_agent::storage::data_dir")
-        .replace("gantry_agent::volumes", "gantry_agent::storage::volumes")
 }
 
 /// Time without an answer after which a disk hangs, as for a master that runs.
@@ -160,16 +144,6 @@ pub fn check_exposure(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn log_filters_of_0_3_name_the_same_layers() {
-        let filter =
-            "info,gantry_scheduler::consensus::node=debug,gantry_scheduler::api=off,gantry_scheduler=warn";
-        let expected =
-            "info,gantry_scheduler_consensus::node=debug,gantry_scheduler_rest=off,gantry_scheduler=warn";
-        assert_eq!(with_current_targets(filter), expected);
-        assert_eq!(with_current_targets(expected), expected);
-    }
 
     #[test]
     fn only_loopback_is_open_by_default() {

@@ -5,10 +5,10 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use commands::host::shell::quote;
 use commands::output::terminal;
 use identity::TlsMode;
 use state::MasterInfo;
+use system::shell::quote;
 
 use super::install;
 
@@ -204,9 +204,6 @@ mod tests {
         assert!(open.others[0].ends_with("--dns IP:PORT --insecure --join 10.0.0.1:5050"), "{open}");
         let unknown = NextSteps::on_machine(|_| false, None, "it's", Path::new("/a b"), None, &[]);
         let defaults = "--http 127.0.0.1:8080 --rpc 127.0.0.1:5050 --dns 127.0.0.1:8053";
-        assert_eq!(
-            unknown.first,
-            format!(r"clusterctl master --name 'it'\''s' --data-dir '/a b' {defaults}")
-        );
+        assert_eq!(unknown.first, format!(r#"clusterctl master --name "it's" --data-dir '/a b' {defaults}"#));
     }
 }

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use commands::args::{Output, RED, RecoverArgs, YELLOW};
-use commands::host::shell::quote;
 use commands::output::terminal;
 use master::recovery;
 use serde_json::json;
 use system::clock;
+use system::shell::quote;
 
 use super::next_steps::NextSteps;
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use commands::args::INSTALLED_SOCKET;
-use commands::host::shell::quote;
 use commands::output::terminal;
 use identity::{JoinToken, NodeRole, TlsMode};
 use master::certificates::{self, CreateError};
 use master::context::{CommandError, MasterContext};
 use state::{RefusalReason, TrustRefusal};
+use system::shell::quote;
 
 use crate::args::MasterArgs;
 

@@ -59,7 +59,11 @@ fn a_backup_of_a_running_cluster_can_be_restored() {
     let file = saved.to_str().unwrap();
     // Apps are deployed during the backup; it may contain them or not.
     let save = || {
-        cluster.command(&["backup", file, "-o", "json"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()
+        cluster
+            .command(&["masters", "backup", file, "-o", "json"])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
     };
     let saving = save().unwrap();
     for number in 0..5 {
@@ -74,22 +78,26 @@ fn a_backup_of_a_running_cluster_can_be_restored() {
     assert_eq!(backup["bytes"].as_u64(), std::fs::metadata(&saved).ok().map(|file| file.len()));
     cluster.run(&["deploy", "-"], &app("/t/after")).expect_exit(0, &[], &[]);
 
-    cluster.run(&["backup", file], "").expect_exit(1, &[], &["exists", "--force"]);
+    cluster.run(&["masters", "backup", file], "").expect_exit(1, &[], &["exists", "--force"]);
     let text = cluster.dir.path().join("second.gantry");
-    cluster.run(&["backup", text.to_str().unwrap()], "").expect_exit(
+    cluster.run(&["masters", "backup", text.to_str().unwrap()], "").expect_exit(
         0,
         &["checked", "clusterctl masters restore", &id],
         &[],
     );
-    cluster.run(&["backup", text.to_str().unwrap(), "--force"], "").expect_exit(0, &["checked"], &[]);
-    let piped = cluster.command(&["backup", "-"]).output().unwrap();
+    cluster.run(&["masters", "backup", text.to_str().unwrap(), "--force"], "").expect_exit(
+        0,
+        &["checked"],
+        &[],
+    );
+    let piped = cluster.command(&["masters", "backup", "-"]).output().unwrap();
     assert!(piped.status.success() && piped.stdout.starts_with(b"GANTRYBK"));
     let left = entries(cluster.dir.path());
     assert!(!left.iter().any(|path| path.extension().is_some_and(|end| end == "new")), "{left:?}");
 
     let dir = cluster.dir.path().join("m1");
     let data = dir.to_str().unwrap();
-    let restore = ["restore", file, "--name", "m1", "--data-dir", data];
+    let restore = ["masters", "restore", file, "--name", "m1", "--data-dir", data];
     let next = format!("clusterctl master --name m1 --data-dir {data}");
     CommandResult::without_cluster(&restore).expect_exit(
         0,
@@ -111,7 +119,15 @@ fn an_invalid_backup_is_refused() {
     let (file, data) = (dir.path().join("file"), dir.path().join("data"));
     let restore = |bytes: &[u8]| {
         std::fs::write(&file, bytes).unwrap();
-        let args = ["restore", file.to_str().unwrap(), "--name", "m1", "--data-dir", data.to_str().unwrap()];
+        let args = [
+            "masters",
+            "restore",
+            file.to_str().unwrap(),
+            "--name",
+            "m1",
+            "--data-dir",
+            data.to_str().unwrap(),
+        ];
         CommandResult::without_cluster(&args)
     };
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/fixtures");
@@ -140,10 +156,10 @@ fn a_backup_that_breaks_off_leaves_nothing() {
         ScriptedMaster::new(|_, _, _| unfinished_response("application/octet-stream", "GANTRYBK\x01\x00H")),
     );
     let file = target.to_str().unwrap();
-    let run = CommandResult::without_cluster(&["backup", file, "--master", &masters.base]);
+    let run = CommandResult::without_cluster(&["masters", "backup", file, "--master", &masters.base]);
     run.expect_exit(1, &[], &["the connection to the master broke"]);
     let other = ScriptedMaster::new(|_, _, _| crate::scripted_master::response("200 OK", "", "<html>"));
-    CommandResult::without_cluster(&["backup", file, "--master", &other.base]).expect_exit(
+    CommandResult::without_cluster(&["masters", "backup", file, "--master", &other.base]).expect_exit(
         1,
         &[],
         &["sent an invalid backup", "no backup of Gantry"],
@@ -160,7 +176,7 @@ fn recover_needs_a_stopped_master_its_name_and_yes() {
     let file = dir.path().join("app.json");
     std::fs::write(&file, app("/t/kept")).unwrap();
     master.run(&["deploy", file.to_str().unwrap(), "--detach"]).expect_exit(0, &[], &[]);
-    let args = ["recover", "--name", "m1", "--data-dir", data];
+    let args = ["masters", "recover", "--name", "m1", "--data-dir", data];
     let yes = [&args[..], &["--yes"]].concat();
     CommandResult::without_cluster(&yes).expect_exit(
         1,
@@ -175,10 +191,11 @@ fn recover_needs_a_stopped_master_its_name_and_yes() {
         &[],
         &["Warning", "acknowledged", "--yes is missing", "majority"],
     );
-    let other = ["recover", "--name", "m2", "--data-dir", data, "--yes"];
+    let other = ["masters", "recover", "--name", "m2", "--data-dir", data, "--yes"];
     CommandResult::without_cluster(&other).expect_exit(1, &[], &["belongs to master `m1`"]);
     let nowhere = dir.path().join("none");
     CommandResult::without_cluster(&[
+        "masters",
         "recover",
         "--name",
         "m1",
@@ -221,9 +238,10 @@ fn other_users_of_the_machine_read_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let [data_dir, backup, restored] = ["m1", "backup", "restored"].map(|name| dir.path().join(name));
     let master = SingleMaster::start(&data_dir, &["--bootstrap"]);
-    master.run(&["backup", backup.to_str().unwrap()]).expect_exit(0, &[], &[]);
+    master.run(&["masters", "backup", backup.to_str().unwrap()]).expect_exit(0, &[], &[]);
     drop(master);
     CommandResult::without_cluster(&[
+        "masters",
         "recover",
         "--name",
         "m1",
@@ -233,11 +251,8 @@ fn other_users_of_the_machine_read_nothing() {
     ])
     .expect_exit(0, &[], &[]);
     let to = ["--name", "m1", "--data-dir", restored.to_str().unwrap()];
-    CommandResult::without_cluster(&[&["restore", backup.to_str().unwrap()], &to[..]].concat()).expect_exit(
-        0,
-        &[],
-        &[],
-    );
+    CommandResult::without_cluster(&[&["masters", "restore", backup.to_str().unwrap()], &to[..]].concat())
+        .expect_exit(0, &[], &[]);
     for path in [&data_dir, &backup, &restored] {
         assert_eq!(open_to_others(path), Vec::<PathBuf>::new());
     }
@@ -251,7 +266,7 @@ fn other_users_of_the_machine_read_nothing() {
 #[test]
 fn an_error_does_not_repeat_the_password_of_a_url() {
     const URL: &str = "https://ann:hunter2@127.0.0.1:1/a";
-    for args in [&["backup", "a", URL][..], &["deploy", URL, "--master", "http://127.0.0.1:1"]] {
+    for args in [&["masters", "backup", "a", URL][..], &["deploy", URL, "--master", "http://127.0.0.1:1"]] {
         let said = CommandResult::without_cluster(args).err;
         assert!(said.contains("ann:********@") && !said.contains("hunter2"), "{said}");
     }
@@ -264,7 +279,7 @@ fn a_subcommand_of_backups_is_not_taken_for_the_name_of_a_file() {
     for (word, is_file) in
         [("list", false), ("run", false), ("enable", false), ("status", false), ("./list", true)]
     {
-        let args = ["backup", word, "--master", &format!("http://{}", master.http)];
+        let args = ["masters", "backup", word, "--master", &format!("http://{}", master.http)];
         let output = Command::new(clusterctl()).args(args).current_dir(dir.path()).output().unwrap();
         assert_eq!(
             (output.status.success(), dir.path().join(word).exists()),

@@ -88,7 +88,7 @@ fn a_write_to_a_master_that_has_gone_is_an_error_and_no_signal() {
         let mut client = listener.accept().unwrap().0;
         BufReader::new(&client).read_line(&mut String::new()).unwrap();
         client.shutdown(Shutdown::Read).unwrap();
-        client.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\npong").unwrap();
+        client.write_all(b"HTTP/1.1 200 OK\r\nX-Gantry-Level: 20\r\nContent-Length: 4\r\n\r\npong").unwrap();
         client
     });
     kill(&[&format!("unix:{}", path.display()), DEAD]).expect_exit(1, &[], &["master.sock"]);
@@ -605,4 +605,28 @@ fn masters_are_listed_removed_and_asked_to_lead() {
     assert_eq!(json, json!({"leader": "m1", "message": "done"}));
     run(&["masters", "transfer", "m3"]).expect_exit(1, &[], &["m3 cannot lead: it does not vote"]);
     run(&["masters", "promote"]).expect_exit(2, &[], &["promote"]);
+}
+
+#[test]
+fn masters_before_the_last_release_are_turned_away_before_any_change() {
+    // The version of the first master, whether it leads, and the version of the second.
+    for (version, leads, other, code) in [
+        ("0.6.0+level.18", true, "0.8.0+level.20", 1),
+        ("0.2.0", true, "0.2.0", 1),
+        ("0.7.0+level.19", true, "0.6.0+level.18", 0),
+        ("0.6.0+level.18", false, "0.6.0+level.18", 1),
+        ("0.6.0+level.18", false, "0.7.0+level.19", 0),
+    ] {
+        let master = ScriptedMaster::new(move |_, line, _| match line {
+            "GET /ping" => "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".to_owned(),
+            "GET /v2/masters?stale=true" => {
+                let second = serde_json::json!({"id": 2, "version": other});
+                ok(serde_json::json!({"masters": [{"id": 1, "version": version, "leader": leads}, second]}))
+            }
+            _ => ok("{}"),
+        });
+        let run = CommandResult::without_cluster(&["queue", "retry", "/web", "--master", &master.base]);
+        run.expect_exit(code, &[], if code == 0 { &[] } else { &["older than 0.7.0", "stop all masters"] });
+        assert_eq!(master.request_count("DELETE") > 0, code == 0);
+    }
 }

@@ -4,7 +4,7 @@ use serde_json::json;
 use spec::streams::log_frame::LogFrame;
 use spec::streams::log_stream::StreamFrame::{self, CaughtUp, Interrupted, Missing};
 
-use crate::scripted_master::{ScriptedMaster, ok, response, unfinished_response};
+use crate::scripted_master::{ScriptedMaster, ok, unfinished_response};
 use crate::test_cluster::CommandResult;
 
 const TIME: &str = "2020-01-01T00:00:01Z ";
@@ -104,25 +104,4 @@ fn the_output_of_the_last_failure_is_named_if_there_is_none_after_it() {
         });
         assert_eq!(run.err.contains("clusterctl logs --previous /web"), text.is_empty(), "{run}");
     }
-}
-
-#[test]
-fn masters_of_an_earlier_release_send_each_output_by_itself() {
-    let master = ScriptedMaster::new(|_, line, _| match line {
-        "GET /v2/apps/web" => {
-            ok(json!({"app": {"tasks": [{"id": "t", "slaveId": "S1", "state": "TASK_RUNNING"}]}}))
-        }
-        line if line.starts_with("GET /v1/logs/t?") => {
-            match (line.contains("file=stdout"), line.split_once("timestamps=").unwrap().1) {
-                (true, "true&tail=3") => ok("@1Z old\n@3Z line\n@5Z end".replace('@', "2020-01-01T00:00:0")),
-                (false, "true&tail=3") => ok("@2Z old\n@4Z error\n".replace('@', "2020-01-01T00:00:0")),
-                (true, "false&tail=2") => ok("line\nend"),
-                (false, "false&tail=1") => ok("error\n"),
-                _ => ok("other lines\n"),
-            }
-        }
-        _ => response("404 Not Found", "", r#"{"message":"unknown"}"#),
-    });
-    let run = CommandResult::without_cluster(&["logs", "/web", "-n", "3", "--master", &master.base]);
-    assert_eq!(run.expect_exit(0, &[], &["error"]).out, "line\nend");
 }

@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 
-use crate::scripted_master::{ScriptedMaster, response};
 use crate::test_cluster::{CliCluster, CommandResult};
 
 fn container(name: &str, shell: &str) -> Value {
@@ -67,13 +66,13 @@ fn a_pod_is_scaled_exported_rolled_back_and_removed_like_an_app() {
     let cluster = CliCluster::new();
     deploy(&cluster, &[], &pod("true", "first")).expect_exit(0, &[], &[]);
     cluster.run(&["scale", "/t/pod", "2"], "").expect_exit(0, &[], &[]);
-    let shown = cluster.run(&["show", "/t/pod"], "").json();
+    let shown = cluster.run(&["apps", "show", "/t/pod"], "").json();
     assert_eq!((&shown["containers"][0]["name"], &shown["scaling"]["instances"]), (&json!("web"), &json!(2)));
     deploy(&cluster, &["--strict"], &shown).expect_exit(0, &["nothing to do"], &[]);
 
     deploy(&cluster, &[], &pod("true", "second")).expect_exit(0, &[], &["/t/pod keeps 2"]);
     cluster.run(&["rollback", "/t/pod"], "").expect_exit(0, &[], &["containers[0].exec.command.shell"]);
-    assert_eq!(cluster.run(&["show", "/t/pod"], "").json(), shown);
+    assert_eq!(cluster.run(&["apps", "show", "/t/pod"], "").json(), shown);
     let before = cluster.tasks("/t/pod");
     cluster.run(&["restart", "/t/pod"], "").expect_exit(0, &[], &[]);
     assert!(cluster.tasks("/t/pod").iter().any(|task| !before.contains(task)), "{before:?}");
@@ -166,30 +165,8 @@ fn an_app_on_every_agent_is_shown_as_such_and_cannot_be_scaled() {
     cluster.run(&["apps"], "").expect_exit(0, &["2/2", "one per agent"], &[]);
     cluster.run(&["status", "/t/each"], "").expect_exit(0, &["2/2 running, one per agent"], &[]);
     cluster.run(&["scale", "/t/each", "3"], "").expect_exit(1, &[], &["perAgent"]);
-    let shown = cluster.run(&["show", "/t/each"], "").json();
+    let shown = cluster.run(&["apps", "show", "/t/each"], "").json();
     assert_eq!((&shown["perAgent"], shown.get("instances")), (&json!(true), None));
-}
-
-#[test]
-fn masters_without_pods_are_sent_none() {
-    let master = ScriptedMaster::new(|_, _, _| {
-        response("404 Not Found", "", r#"{"message":"Pods are not supported"}"#)
-    });
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("pod.json");
-    for (document, what) in [
-        (pod("true", "hello"), "pods"),
-        (json!({"id": "/t", "apps": [pod("true", "hello")]}), "pods"),
-        (json!([{"id": "/t/each", "cmd": "true", "perAgent": true}]), "`perAgent`"),
-    ] {
-        std::fs::write(&file, document.to_string()).unwrap();
-        for (verb, path) in [("deploy", file.as_path()), ("apply", folder.path())] {
-            let run =
-                CommandResult::without_cluster(&[verb, path.to_str().unwrap(), "--master", &master.base]);
-            run.expect_exit(1, &[], &[&format!("the masters do not support {what}: upgrade them")]);
-        }
-    }
-    assert_eq!(master.request_count("PUT") + master.request_count("POST"), 0);
 }
 
 #[test]

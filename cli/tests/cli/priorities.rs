@@ -29,7 +29,7 @@ fn deploy(cluster: &CliCluster, options: &[&str], app: &str) -> CommandResult {
 #[test]
 fn a_quota_is_set_changed_listed_and_removed() {
     let cluster = CliCluster::new();
-    let quota = |words: &str| cluster.run(&[vec!["quota"], words.split(' ').collect()].concat(), "");
+    let quota = |words: &str| cluster.run(&[vec!["quotas"], words.split(' ').collect()].concat(), "");
     let amounts = || {
         let list = quota("list /t -o json").json();
         (list["quotas"][0]["guarantee"].clone(), list["quotas"][0]["maximum"].clone())
@@ -61,7 +61,7 @@ fn a_quota_is_set_changed_listed_and_removed() {
 #[test]
 fn a_policy_caps_the_priority() {
     let cluster = CliCluster::new();
-    let cap = |max: &str| cluster.run(&["policy", "set", "/t", "--max-priority", max], "");
+    let cap = |max: &str| cluster.run(&["policies", "set", "/t", "--max-priority", max], "");
     let run = |priority: &str| {
         let options = ["--name", "t.work", "--cpus", "0.01", "--mem", "32", "--priority", priority];
         cluster.run(&[&["run"], &options[..], &["--", "true"]].concat(), "")

@@ -1,6 +1,7 @@
 //! Tests of help texts, completions and `clusterctl dev`, which must leave nothing behind however it ends.
 
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::ensure;
@@ -172,11 +173,11 @@ fn the_names_of_all_things_that_verbs_take_are_completed() {
     });
     for (line, expected) in [
         ("remove --group ", "/shop\n/shop/eu\n"),
-        ("policy remove shop/", "shop/eu\nshop/us\n"),
+        ("policies remove shop/", "shop/eu\nshop/us\n"),
         ("deployments cancel 0f", "0f4a3c5e\n"),
-        ("secret remove ", "shop/KEY\n"),
-        ("token revoke ", "1a2b3c4d\nann\n"),
-        ("token rotate ", "1a2b3c4d\n"),
+        ("secrets remove ", "shop/KEY\n"),
+        ("tokens revoke ", "1a2b3c4d\nann\n"),
+        ("tokens rotate ", "1a2b3c4d\n"),
     ] {
         let words: Vec<&str> = line.split(' ').collect();
         let args = [&["complete", "--", "clusterctl", "--master", &master.base], &words[..]].concat();
@@ -293,6 +294,28 @@ fn run_task(temporary: &str, master: &str, marker: &str) {
     CommandResult::without_cluster(&["deploy", &file, "--master", master]).expect_exit(0, &[], &[]);
     std::fs::remove_file(&file).unwrap();
     assert!(!find_processes(marker).is_empty());
+}
+
+#[test]
+fn a_dev_cluster_lets_in_its_own_tasks_but_no_other_user_without_a_token() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (child, master) = dev_up(temporary.path().to_str().unwrap());
+    let run = |args: &[&str]| {
+        let output =
+            Command::new(clusterctl()).args(["--master", &master]).args(args).stdin(Stdio::null()).output();
+        String::from_utf8(output.unwrap().stdout).unwrap().trim().to_owned()
+    };
+    let status = format!("curl -s -o /dev/null -w '%{{http_code}}' {master}/v2/apps");
+    let as_nobody =
+        |script: &str| Command::new("sh").args(["-c", script]).uid(65_534).output().unwrap().stdout;
+    let with_token = format!("{status} -H 'Authorization: Bearer {}'", run(&["tokens", "create", "view"]));
+
+    let answers = [as_nobody(&status), as_nobody(&with_token)];
+    let of_task = run(&["run", "--cpus=0.1", "--user=nobody", "--", &status]);
+    stop::send_signal(child.id(), libc::SIGINT);
+    child.wait_with_output().unwrap();
+    assert_eq!(answers, [b"401", b"200"]);
+    assert_eq!(of_task, "200");
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 
-use crate::scripted_master::{ScriptedMaster, response};
 use crate::test_cluster::{CliCluster, CommandResult};
 
 fn deploy(cluster: &CliCluster, id: &str, routes: Value) -> CommandResult {
@@ -47,7 +46,7 @@ fn the_warning_about_the_local_ca_is_printed_once_for_all_routes() {
 #[test]
 fn a_policy_restricts_the_ports_of_routes() {
     let cluster = CliCluster::new();
-    let allow = |ports: &str| cluster.run(&["policy", "set", "/t", "--route-port", ports], "");
+    let allow = |ports: &str| cluster.run(&["policies", "set", "/t", "--route-port", ports], "");
     allow("10000-10100").expect_exit(0, &["--route-port", "10000-10100"], &[]);
     allow("many").expect_exit(1, &[], &["'many'"]);
     deploy(&cluster, "/t/db", json!([{"tcpPort": 25432}])).expect_exit(1, &[], &["--route-port 25432"]);
@@ -66,14 +65,4 @@ fn acme_is_enabled_shown_and_disabled() {
     acme(enable).expect_exit(0, &["https://ca.test/dir", "ops@example.com"], &[]);
     assert_eq!(acme("show -o json").json()["enabled"], true);
     acme("disable").expect_exit(0, &["ACME is disabled"], &[]);
-}
-
-#[test]
-fn masters_without_a_load_balancer_are_named_as_the_cause() {
-    let master =
-        ScriptedMaster::new(|_, _, _| response("404 Not Found", "", r#"{"message": "no such route"}"#));
-    for verb in [&["routes"][..], &["acme", "disable"]] {
-        let line = [&["--master", master.base.as_str()][..], verb].concat();
-        CommandResult::without_cluster(&line).expect_exit(1, &[], &["upgrade them to 0.4"]);
-    }
 }

@@ -10,7 +10,7 @@ fn job(id: &str, cmd: &str, parents: &[&str]) -> Value {
 }
 
 fn save(cluster: &CliCluster, job: &Value) {
-    cluster.run(&["jobs", "--save", "-"], &job.to_string()).expect_exit(0, &[], &[]);
+    cluster.run(&["jobs", "save", "-"], &job.to_string()).expect_exit(0, &[], &[]);
 }
 
 #[test]

@@ -64,7 +64,7 @@ fn output_that_cannot_be_delivered_fails_a_successful_run() {
     let refused = |status: &str, headers: &str, message: &str| {
         response(status, headers, &json!({"message": message}).to_string())
     };
-    let old = refused("409 Conflict", "", "upgrade it");
+    let without_spool = refused("409 Conflict", "", "it has no spool");
     let lost = refused("503 Service Unavailable", "X-Gantry-Agent-Missing: true\r\n", "Agent n1 is lost");
     for (spool, log, code, message) in [
         (
@@ -75,8 +75,8 @@ fn output_that_cannot_be_delivered_fails_a_successful_run() {
         ),
         (lost, "", 1, "incomplete: Agent n1 is lost"),
         (refused("404 Not Found", "", "it is gone"), "", 1, "incomplete: it was collected"),
-        (old.clone(), "changed \u{fffd}\n", 1, "upgrade all masters and agents"),
-        (old, "small\n", 0, ""),
+        (without_spool.clone(), "changed \u{fffd}\n", 1, "read from the task's log"),
+        (without_spool, "small\n", 0, ""),
     ] {
         let master = ScriptedMaster::new(move |_, line, _| match line {
             "POST /v1/jobs/a/runs?attach=true" => {

@@ -70,7 +70,9 @@ fn read_request(stream: &TcpStream) -> Option<(String, String)> {
 /// Returns a complete response.
 pub fn response(status: &str, headers: &str, body: &str) -> String {
     let length = body.len();
-    format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n{headers}\r\n{body}")
+    format!(
+        "HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\nX-Gantry-Level: 20\r\n{headers}\r\n{body}"
+    )
 }
 
 /// Returns a complete response with the status 200.

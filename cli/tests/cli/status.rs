@@ -47,13 +47,13 @@ fn the_cause_of_a_fault_is_named_within_two_commands() {
     cluster.run_until(&["tasks"], &["/t/full", "needs 512.0 cpus", "the task is not healthy"]);
     let job = ["run", "--cpus", "0.01", "--mem", "32", "--name", "t.report", "--", "true"];
     cluster.run(&job, "").expect_exit(0, &[], &[]);
-    for verb in ["status", "versions", "tasks"] {
+    for verb in [&["status"][..], &["releases", "list"], &["tasks"]] {
         let told = ["is a job: `clusterctl runs t.report`"];
-        cluster.run(&[verb, "t.report"], "").expect_exit(1, &[], &told);
+        cluster.run(&[verb, &["t.report"]].concat(), "").expect_exit(1, &[], &told);
     }
     let told = ["has no running task; `clusterctl runs t.report/"];
     cluster.run(&["exec", "t.report", "--", "true"], "").expect_exit(1, &[], &told);
-    cluster.run(&["versions", "/t"], "").expect_exit(0, &["RELEASE"], &[]);
+    cluster.run(&["releases", "list", "/t"], "").expect_exit(0, &["RELEASE"], &[]);
     for command in [&["restart", "/t"][..], &["scale", "/t", "2"]] {
         cluster.run(command, "").expect_exit(1, &[], &["is a group: `clusterctl status /t`"]);
     }
@@ -62,7 +62,7 @@ fn the_cause_of_a_fault_is_named_within_two_commands() {
     for line in [
         "status",
         "status /t/check",
-        "versions /t/exit",
+        "releases list /t/exit",
         "apps",
         "tasks",
         "agents",
@@ -109,34 +109,6 @@ fn of_a_large_change_that_fails_the_app_that_has_failed_comes_first() {
     let mut explained = Vec::from_iter(explained.map(|(number, _)| number));
     explained.dedup();
     assert_eq!((explained.len(), explained[0]), (10, "29"), "{run}");
-}
-
-/// Returns masters of 0.6, which accept every change as deployment `d`, and list these deployments and this app.
-fn older_master(deployments: Value, app: Value) -> ScriptedMaster {
-    ScriptedMaster::new(move |_, line, _| match line {
-        "GET /v2/deployments" => ok(&deployments),
-        line if line.starts_with("GET /v1/outcome") => response("404 Not Found", "", "{}"),
-        line if line.starts_with("GET /v2/apps?ids=/a") => ok(json!({"apps": [app]})),
-        _ => ok(r#"{"deploymentId": "d", "version": "2020-01-01T00:00:00.000Z"}"#),
-    })
-}
-
-#[test]
-fn with_older_masters_a_change_ends_with_the_exit_code_that_it_had() {
-    let scale = |deployments: Value, year: u32| {
-        let version = format!("{year}-01-01T00:00:00.000Z");
-        let master = older_master(
-            deployments,
-            json!({"id": "/a", "version": version, "instances": 1, "proven": true}),
-        );
-        CommandResult::without_cluster(&["scale", "/a", "1", "--master", &master.base])
-    };
-    scale(json!([]), 2020).expect_exit(0, &["deployment d is complete"], &[]);
-    scale(json!([]), 2021).expect_exit(1, &[], &["a newer change has replaced deployment d"]);
-
-    let wait = json!({"app": "/a", "cause": "failure", "reason": "exit 3", "needsPerson": true});
-    let stopped = json!([{"id": "d", "affectedApps": ["/a"], "waits": [wait]}]);
-    scale(stopped, 2020).expect_exit(1, &[], &["/a: exit 3"]);
 }
 
 /// The app waits for what the newer change needs.
@@ -285,7 +257,7 @@ fn a_deployment_that_has_begun_after_the_plan_is_not_replaced() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("a.json"), r#"{"id": "/a", "cmd": "sleep 1000"}"#).unwrap();
     let master = ScriptedMaster::new(|_, line, _| match line {
-        _ if !line.starts_with("PUT /v1/apply") => ok("{}"),
+        _ if !line.starts_with("PUT /v1/release") => ok("{}"),
         _ if line.contains("force=true") => {
             ok(r#"{"deploymentId": "f", "version": "2020-01-01T00:00:00.000Z"}"#)
         }
@@ -325,7 +297,7 @@ fn tasks_that_wait_after_a_failure_can_be_started_now() {
         "DELETE /v2/queue/shop/web/delay" => response("204 No Content", "", ""),
         _ => response("500 Internal Server Error", "", "{}"),
     });
-    let args = ["queue", "--retry", "/shop/web", "--master", &master.base];
+    let args = ["queue", "retry", "/shop/web", "--master", &master.base];
     CommandResult::without_cluster(&args).expect_exit(0, &["the launch delay of /shop/web has ended"], &[]);
 }
 
@@ -350,7 +322,11 @@ fn a_change_is_planned_and_taken_back() {
         assert!(plan.contains(part), "{part:?} is missing: {plan}");
     }
     deploy(&[], new);
-    cluster.run(&["versions", "/t/web"], "").expect_exit(0, &["current, stable", "changed: cmd"], &[]);
+    cluster.run(&["releases", "list", "/t/web"], "").expect_exit(
+        0,
+        &["current, stable", "changed: cmd"],
+        &[],
+    );
     let command = || cluster.run(&["apps", "-o", "json"], "").json()[0]["cmd"].clone();
     cluster.run(&["scale", "/t/web", "2"], "").expect_exit(0, &["ok /t/web"], &[]);
     let number = "stays 2; the last change was only that, from 1: `clusterctl scale /t/web 1`";
@@ -358,7 +334,8 @@ fn a_change_is_planned_and_taken_back() {
     cluster.run(&["rollback", "/t/web"], "").expect_exit(0, &["ok /t/web"], &told);
     assert_eq!(command(), old);
     assert_eq!(cluster.tasks("/t/web").len(), 2, "it rolls back with as many tasks as it had");
-    let versions = cluster.run(&["versions", "/t/web", "-o", "json"], "").expect_exit(0, &[], &[]).json();
+    let versions =
+        cluster.run(&["releases", "list", "/t/web", "-o", "json"], "").expect_exit(0, &[], &[]).json();
     let second = versions[1]["version"].as_str().unwrap();
     cluster.run(&["rollback", "/t/web", second], "").expect_exit(0, &["ok /t/web"], &[]);
     assert_eq!(command(), new);
@@ -394,7 +371,7 @@ fn short_ids_are_accepted_where_they_are_printed() {
     let deployment = deployments.find(|one| one["affectedApps"] == json!(["/t/full"])).unwrap();
     let deployment = &deployment["id"].as_str().unwrap()[..8];
     cluster.run(&["deployments"], "").expect_exit(0, &[deployment], &[]);
-    cluster.run(&["deployments", "--cancel", deployment], "").expect_exit(0, &["is cancelled"], &[]);
+    cluster.run(&["deployments", "cancel", deployment], "").expect_exit(0, &["is cancelled"], &[]);
 }
 
 /// A wrong health check kills no task during the grace period of five minutes, so `deploy` must not wait for a failure.
@@ -431,9 +408,9 @@ fn plans_lists_and_rollbacks_print_no_password() {
         &["hunter2", "hunter3"],
         &[],
     );
-    let versions = cluster.run(&["versions", "/t/web", "-o", "json"], "").json();
+    let versions = cluster.run(&["releases", "list", "/t/web", "-o", "json"], "").json();
     let rollback = format!("rollback /t/web {}", versions[1]["version"].as_str().unwrap());
-    for line in ["deploy - --plan", "apps", "versions /t/web", rollback.as_str()] {
+    for line in ["deploy - --plan", "apps", "releases list /t/web", rollback.as_str()] {
         let input = if line.starts_with("deploy") { app("hunter3") } else { String::new() };
         let result = cluster.run(&Vec::from_iter(line.split(' ')), &input).expect_exit(0, &[], &[]);
         let said = [result.out, result.err].concat();

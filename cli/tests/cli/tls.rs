@@ -83,11 +83,11 @@ fn a_cluster_with_tls_serves_its_user_and_no_stranger() {
     let agents = cluster.run(local, &["agents", "-o", "json"]).expect_exit(0, &[], &[]).json();
     assert_eq!(agents[0]["certificateDaysLeft"], 89);
 
-    let token = cluster.run(local, &["token", "create", "agent"]).expect_exit(0, &["gantry-agent-"], &[]);
+    let token = cluster.run(local, &["tokens", "create", "agent"]).expect_exit(0, &["gantry-agent-"], &[]);
     let id = token.out.split('-').nth(2).unwrap();
-    cluster.run(local, &["token", "list"]).expect_exit(0, &[id, "agent"], &[]);
-    cluster.run(local, &["token", "revoke", id]).expect_exit(0, &["nothing"], &[]);
-    let left = cluster.run(local, &["token", "list"]).expect_exit(0, &["master"], &[]);
+    cluster.run(local, &["tokens", "list"]).expect_exit(0, &[id, "agent"], &[]);
+    cluster.run(local, &["tokens", "revoke", id]).expect_exit(0, &["nothing"], &[]);
+    let left = cluster.run(local, &["tokens", "list"]).expect_exit(0, &["master"], &[]);
     assert!(!left.out.contains(id), "{left}");
 
     // The CA is not known yet, then it is; but others than the user of a master need a token.
@@ -124,7 +124,7 @@ fn join_checks_the_token_before_it_touches_the_machine() {
     let cluster = TlsCluster::start();
     let local = |args: &[&str]| cluster.run(&cluster.socket, args);
     let create = |args: &[&str]| {
-        local(&[&["token", "create"], args].concat()).expect_exit(0, &["gantry-"], &[]).out.trim().to_owned()
+        local(&[&["tokens", "create"], args].concat()).expect_exit(0, &["gantry-"], &[]).out.trim().to_owned()
     };
     let masters = local(&["masters", "-o", "json"]).json();
     let join = |token: &str| {
@@ -146,7 +146,7 @@ fn join_checks_the_token_before_it_touches_the_machine() {
     let of_other_cluster = format!("{}-{}", reusable.rsplit_once('-').unwrap().0, "0".repeat(32));
     assert!(join(&of_other_cluster).contains("not for the cluster"));
 
-    let rotated = local(&["token", "rotate", &reusable]).expect_exit(0, &["gantry-master-"], &[]).out;
+    let rotated = local(&["tokens", "rotate", &reusable]).expect_exit(0, &["gantry-master-"], &[]).out;
     assert!(is_accepted(rotated.trim()), "it is reusable too");
     let revoked = wait_until("all masters know of the revocation", || {
         ensure!(join(&reusable).contains("may have been revoked"));
@@ -154,7 +154,7 @@ fn join_checks_the_token_before_it_touches_the_machine() {
     });
     revoked.unwrap();
     assert_eq!(local(&["agents", "-o", "json"]).json().as_array().unwrap().len(), 1, "none has registered");
-    local(&["token", "create", "admin", "--reusable"]).expect_exit(1, &[], &["for master tokens"]);
+    local(&["tokens", "create", "admin", "--reusable"]).expect_exit(1, &[], &["for master tokens"]);
 }
 
 #[test]
@@ -162,14 +162,14 @@ fn a_person_who_has_logged_in_has_the_rights_of_the_token() {
     let cluster = TlsCluster::start();
     let (local, remote) = (&cluster.socket, &cluster.https);
     cluster.trust();
-    let created = cluster.run(local, &["token", "create", "view", "--name", "ann", "--group", "/shop"]);
+    let created = cluster.run(local, &["tokens", "create", "view", "--name", "ann", "--group", "/shop"]);
     let token = created.expect_exit(0, &["gantry-access-"], &[]).out;
     let wrong = token.replace("gantry-access-", "gantry-access-0").replace('\n', "");
     cluster.run_with_input(remote, &["login"], &wrong).expect_exit(1, &[], &["token"]);
     let login = cluster.run_with_input(remote, &["login"], &token);
     login.expect_exit(0, &["you are ann", "the role view", "/shop"], &[]);
     cluster.run(remote, &["apps"]).expect_exit(0, &[], &[]);
-    cluster.run(remote, &["secret", "list"]).expect_exit(1, &[], &["'ann'", "role deploy"]);
+    cluster.run(remote, &["secrets", "list"]).expect_exit(1, &[], &["'ann'", "role deploy"]);
 
     // Refusals are recorded after a second.
     let refused = wait_until("the refusal is in the audit log", || {
@@ -180,21 +180,22 @@ fn a_person_who_has_logged_in_has_the_rights_of_the_token() {
     refused.unwrap();
     cluster.run(local, &["audit"]).expect_exit(0, &["POST /v1/tokens ann"], &[]);
 
-    cluster.run(local, &["policy", "show"]).expect_exit(0, &["--root", "--host-path"], &[]);
-    let changed = cluster.run(local, &["policy", "set", "/shop", "--host-path", "/srv", "--max-tasks", "5"]);
+    cluster.run(local, &["policies", "show"]).expect_exit(0, &["--root", "--host-path"], &[]);
+    let changed =
+        cluster.run(local, &["policies", "set", "/shop", "--host-path", "/srv", "--max-tasks", "5"]);
     changed.expect_exit(0, &["/srv", "--max-tasks"], &[]);
-    cluster.run(local, &["policy", "remove", "/shop"]).expect_exit(0, &[], &[]);
-    cluster.run_with_input(local, &["secret", "put", "shop/KEY"], "canary-7f3a").expect_exit(0, &[], &[]);
-    let listed = cluster.run(local, &["secret", "list"]).expect_exit(0, &["shop/KEY"], &[]);
+    cluster.run(local, &["policies", "remove", "/shop"]).expect_exit(0, &[], &[]);
+    cluster.run_with_input(local, &["secrets", "put", "shop/KEY"], "canary-7f3a").expect_exit(0, &[], &[]);
+    let listed = cluster.run(local, &["secrets", "list"]).expect_exit(0, &["shop/KEY"], &[]);
     assert!(!listed.out.contains("canary"), "{listed}");
-    cluster.run(local, &["secret", "remove", "shop/KEY"]).expect_exit(0, &[], &[]);
+    cluster.run(local, &["secrets", "remove", "shop/KEY"]).expect_exit(0, &[], &[]);
 
-    cluster.run(local, &["token", "revoke", "ann"]).expect_exit(0, &["nothing"], &[]);
+    cluster.run(local, &["tokens", "revoke", "ann"]).expect_exit(0, &["nothing"], &[]);
     cluster.run(remote, &["apps"]).expect_exit(1, &[], &["was revoked"]);
     cluster.run(remote, &["login", "--forget"]).expect_exit(0, &[], &[]);
     cluster.run(remote, &["apps"]).expect_exit(1, &[], &["clusterctl login"]);
 
-    let created = cluster.run(local, &["token", "create", "deploy", "--group", "/shop"]);
+    let created = cluster.run(local, &["tokens", "create", "deploy", "--group", "/shop"]);
     cluster.run_with_input(remote, &["login"], &created.out).expect_exit(0, &["the role deploy"], &[]);
     let group = r#"{"id": "/shop", "apps": []}"#;
     cluster.run_with_input(remote, &["deploy", "-"], group).expect_exit(0, &["ok /shop"], &[]);
@@ -205,12 +206,12 @@ fn every_printed_id_of_a_run_is_accepted_with_a_token_for_its_group() {
     let cluster = TlsCluster::start();
     let remote = |args: &[&str]| cluster.run(&cluster.https, args);
     cluster.trust();
-    let created = cluster.run(&cluster.socket, &["token", "create", "deploy", "--group", "/shop"]);
+    let created = cluster.run(&cluster.socket, &["tokens", "create", "deploy", "--group", "/shop"]);
     cluster.run_with_input(&cluster.https, &["login"], &created.out).expect_exit(0, &[], &[]);
     let job = r#"{"id": "shop.backup", "run": {"cmd": "sleep 1000", "cpus": 0.01, "user": "nobody"}}"#;
-    cluster.run_with_input(&cluster.https, &["jobs", "--save", "-"], job).expect_exit(0, &[], &[]);
+    cluster.run_with_input(&cluster.https, &["jobs", "save", "-"], job).expect_exit(0, &[], &[]);
     for stopped_by in 0..5 {
-        let started = remote(&["jobs", "--start", "shop.backup", "-o", "json"]).json();
+        let started = remote(&["jobs", "start", "shop.backup", "-o", "json"]).json();
         let name = started["id"].as_str().unwrap();
         let task = wait_until("a running task", || {
             let task = &remote(&["runs", name, "-o", "json"]).json()["tasks"][0];
@@ -259,7 +260,7 @@ fn refusals_name_env_and_its_variables_let_curl_in() {
     cluster.trust();
     assert_eq!(cluster.run(&cluster.https, &["env"]).expect_exit(1, &[], &["access token"]).out, "");
     let token =
-        cluster.run(&cluster.socket, &["token", "create", "view", "--name", "ann", "--group", "/shop"]).out;
+        cluster.run(&cluster.socket, &["tokens", "create", "view", "--name", "ann", "--group", "/shop"]).out;
     cluster.run_with_input(&cluster.https, &["login"], &token).expect_exit(0, &[], &[]);
     let answer = curl(&cluster.run(&cluster.https, &["env"]).out, whoami);
     assert!(answer.contains(r#""name":"ann""#), "{answer}");

@@ -70,7 +70,8 @@ fn a_changed_file_is_a_new_version_and_a_rollback_brings_the_old_one_back() {
     fs::write(&settings, "[1]").unwrap();
     assert!(!run(&["deploy", "--plan", file]).err.contains("uploaded"));
     assert!(run(&["deploy", file]).err.contains("uploaded"));
-    let (first, version) = (cluster.tasks("/t/web"), run(&["show", "/t/web", "--output", "json"]).json());
+    let (first, version) =
+        (cluster.tasks("/t/web"), run(&["apps", "show", "/t/web", "--output", "json"]).json());
     run(&["deploy", file]);
     cluster.run(&["deploy", "-"], &version.to_string()).expect_exit(0, &[], &[]);
     assert_eq!((cluster.tasks("/t/web"), content()), (first, "[1]".to_owned()));

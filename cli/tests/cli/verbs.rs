@@ -34,7 +34,7 @@ fn deploy_exits_with_the_result_of_the_deployment() {
     let unchanged = ["nothing to do", "clusterctl restart /t/good"];
     deploy(&cluster, &[], GOOD).expect_exit(0, &unchanged, &[]);
     deploy(&cluster, &["--detach"], GOOD).expect_exit(0, &unchanged, &[]);
-    let shown = cluster.run(&["show", "/t/good"], "").expect_exit(0, &["exec sleep 1000"], &[]);
+    let shown = cluster.run(&["apps", "show", "/t/good"], "").expect_exit(0, &["exec sleep 1000"], &[]);
     deploy(&cluster, &["--strict"], &shown.out).expect_exit(0, &unchanged, &[]);
     let typo = GOOD.replace("\"instances\"", "\"instances\":2,\"instance\"");
     let meant = "\"instance\" is not a field of an app; did you mean \"instances\"?";
@@ -70,7 +70,7 @@ fn deploy_exits_with_the_result_of_the_deployment() {
 
     let new = HUGE.replace("huge", "new");
     let waits = deploy(&cluster, &["-o", "json", "--timeout", "1s"], &new).expect_exit(1, &[], &[]).json();
-    let cancel = ["deployments", "--cancel", waits["deploymentId"].as_str().unwrap()];
+    let cancel = ["deployments", "cancel", waits["deploymentId"].as_str().unwrap()];
     cluster.run(&cancel, "").expect_exit(0, &["removes the apps that were new: /t/new"], &[]);
 
     let reason = ["runtime missing", "no Docker on this agent"];
@@ -283,7 +283,7 @@ fn a_folder_is_applied_and_pruned() {
     apply(&["--strict"]).expect_exit(1, &[], &["the job report", "timezon"]);
     apply(&[]).expect_exit(1, &[], &["the job report", "did you mean \"timezone\"?", "--allow-unknown"]);
     let wrong = folder.join("wrong.json");
-    let save = ["jobs", "--save", wrong.to_str().unwrap()];
+    let save = ["jobs", "save", wrong.to_str().unwrap()];
     cluster.run(&save, "").expect_exit(1, &[], &["did you mean \"timezone\"?", "--allow-unknown"]);
     cluster.run(&["jobs"], "").expect_exit(0, &["no jobs"], &[]);
     std::fs::remove_file(folder.join("wrong.json")).unwrap();
@@ -304,7 +304,7 @@ fn a_folder_with_a_rejected_job_changes_nothing_and_each_error_names_its_line() 
     std::fs::create_dir(&folder).unwrap();
     let write = |file: &str, text: &str| std::fs::write(folder.join(file), text).unwrap();
     let apply = |more: &[&str]| cluster.run(&[&["apply", folder.to_str().unwrap()], more].concat(), "");
-    cluster.run(&["policy", "set", "/t", "--privileged", "no"], "").expect_exit(0, &[], &[]);
+    cluster.run(&["policies", "set", "/t", "--privileged", "no"], "").expect_exit(0, &[], &[]);
     let app = "id: /t/web\ncmd: exec sleep 1000\ncpus: 10m\nmem: 32M\nlabels: {HAPROXY_GROUP: internal}\n";
     let job = "id: t.backup\nrun:\n  docker:\n    image: box\n    privileged: yes\n";
     write("compose.yaml", "services:\n  web:\n    image: nginx\n");
@@ -313,7 +313,7 @@ fn a_folder_with_a_rejected_job_changes_nothing_and_each_error_names_its_line() 
     for more in [&["--plan"][..], &[]] {
         apply(more).expect_exit(1, &[], &["job.yaml: line 5: the job t.backup", "nothing was changed"]);
     }
-    for verb in [&["run", "-"][..], &["jobs", "--save", "-"]] {
+    for verb in [&["run", "-"][..], &["jobs", "save", "-"]] {
         cluster.run(verb, job).expect_exit(1, &[], &["standard input: line 5: the job t.backup"]);
     }
     let wrong = "{\n  // Two.\n  \"id\": \"/t/db\", \"cmd\": \"serve\",\n  \"instances\": -2,\n}";
@@ -336,7 +336,7 @@ fn a_folder_with_a_rejected_job_changes_nothing_and_each_error_names_its_line() 
         &["note: skipped ", "compose.yaml", "HAPROXY_GROUP"],
     );
     cluster.run(&["jobs"], "").expect_exit(0, &["t.after", "t.backup"], &[]);
-    assert_eq!(cluster.run(&["show", "/t/web"], "").json()["mem"].as_f64(), Some(32.0));
+    assert_eq!(cluster.run(&["apps", "show", "/t/web"], "").json()["mem"].as_f64(), Some(32.0));
 }
 
 #[test]
@@ -358,8 +358,8 @@ fn data_is_deleted_only_on_request() {
     }
     let run = json!({"cpus": 0.01, "mem": 32, "cmd": "date"});
     let job = json!({"id": "t.index", "run": run, "roles": [{"name": "worker", "volumes": volumes}]});
-    cluster.run(&["jobs", "--save", "-"], &job.to_string()).expect_exit(0, &[], &[]);
-    let removal = ["jobs", "--remove", "t.index"];
+    cluster.run(&["jobs", "save", "-"], &job.to_string()).expect_exit(0, &[], &[]);
+    let removal = ["jobs", "remove", "t.index"];
     cluster.run(&removal, "").expect_exit(1, &[], &["of t.index would be deleted"]);
     cluster.run(&[&removal[..], &["--wipe"]].concat(), "").expect_exit(0, &["is removed"], &[]);
 }
@@ -513,11 +513,11 @@ fn run_prints_the_output_and_exits_with_the_code_of_the_task() {
     cluster.run(&["stop", "t.none"], "").expect_exit(1, &[], &["is not a run"]);
     let mut nightly = job.clone();
     nightly["schedules"] = json!([{"id": "nightly", "cron": "0 3 * * *", "timezone": "UTC"}]);
-    cluster.run(&["jobs", "--save", "-"], &nightly.to_string()).expect_exit(0, &["t.report is saved"], &[]);
+    cluster.run(&["jobs", "save", "-"], &nightly.to_string()).expect_exit(0, &["t.report is saved"], &[]);
     cluster.run(&["jobs"], "").expect_exit(0, &["0 3 * * *"], &[]);
-    let id = cluster.run(&["jobs", "--start", "t.report"], "").expect_exit(0, &["t.report/"], &[]).out;
+    let id = cluster.run(&["jobs", "start", "t.report"], "").expect_exit(0, &["t.report/"], &[]).out;
     cluster.run(&["runs", "t.report"], "").expect_exit(0, &[id.trim()], &[]);
-    cluster.run(&["jobs", "--remove", "t.report"], "").expect_exit(0, &["is removed"], &[]);
+    cluster.run(&["jobs", "remove", "t.report"], "").expect_exit(0, &["is removed"], &[]);
 }
 
 /// Each line begins with the name of the instance, and one exit code stands for all.
@@ -717,7 +717,7 @@ fn json_is_json_and_nothing_else() {
     }
     let id = waits["deploymentId"].as_str().unwrap();
     let undone =
-        cluster.run(&["deployments", "--cancel", id, "-o", "json"], "").expect_exit(0, &[], &[]).json();
+        cluster.run(&["deployments", "cancel", id, "-o", "json"], "").expect_exit(0, &[], &[]).json();
     assert!(undone["deploymentId"].is_string(), "{undone}");
     let task = &cluster.tasks("/t/good")[0];
     assert!(cluster.run(&["kill", task, "-o", "json"], "").expect_exit(0, &[], &[]).json().is_object());

@@ -9,7 +9,7 @@ use crate::transport::problem::ConnectionProblem;
 
 /// The failures of one request, collected over all masters that were tried.
 #[derive(Debug, Default)]
-pub struct FailoverErrors {
+pub(crate) struct FailoverErrors {
     /// The latest error response of a master that asked for a retry.
     last_refusal: Option<String>,
     /// Whether the latest error response was about the agent of a task.
@@ -71,7 +71,7 @@ impl FailoverErrors {
     }
 
     /// Returns the error that ends the request.
-    pub fn to_error(&self) -> ClientError {
+    pub(crate) fn to_error(&self) -> ClientError {
         const CURE: &str = "A majority of the masters has to run and to reach each other; \
                             `clusterctl masters` shows which do not. If it is gone for good, run `clusterctl masters recover`";
         if let Some(message) = self.last_refusal.as_ref().filter(|_| self.lacks_agent || self.has_leader) {

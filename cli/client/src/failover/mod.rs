@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use api::limits::BODY_BYTES_MAX;
+use base::releases;
 use base::time::Timestamp;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -446,12 +447,33 @@ impl MasterClient {
             return (master, Ok(()));
         }
         let ping = ClientRequest::get("/ping", "*/*");
-        let answer = match self.attempt(master, &ping, true, &async |_: Response<Incoming>| Ok(())).await {
+        let is_current =
+            async |answer: Response<Incoming>| Ok(answer.headers().contains_key(releases::LEVEL_HEADER));
+        let answer = match self.attempt(master, &ping, true, &is_current).await {
             // An error response also shows that the master is alive.
-            Err(FailedRequest { error: ClientError::Refused(_), .. }) => Ok(()),
-            answer => answer,
+            Ok(true) | Err(FailedRequest { error: ClientError::Refused(_), .. }) => Ok(()),
+            Ok(false) => self.check_release(master).await,
+            Err(failed) => Err(failed),
         };
         (master, answer)
+    }
+
+    /// Turns a cluster away whose leader is too old for this client: it would ignore what it doesn't know of a request. Without
+    /// a leader, the newest master counts.
+    async fn check_release(&self, master: usize) -> Result<(), FailedRequest> {
+        let request = ClientRequest::get("/v2/masters?stale=true", JSON);
+        let body = self.attempt(master, &request, true, &whole_body).await.unwrap_or_default();
+        // The request that follows says why there is no list.
+        let Ok(api::MasterList { masters, .. }) = crate::from_json(&body) else { return Ok(()) };
+        let level = |version: &String| releases::level_in(version).unwrap_or(0);
+        let has_leader = masters.iter().any(|master| master.leader);
+        let deciding = masters.iter().filter(|master| master.leader || !has_leader);
+        match deciding.filter_map(|master| master.version.as_ref()).map(level).max() {
+            Some(level) if level < releases::OLDEST_LEVEL => {
+                Err(FailedRequest { failure: None, error: ClientError::TooOld })
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn attempt<T>(

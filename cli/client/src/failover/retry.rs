@@ -9,9 +9,9 @@ use crate::transport::problem::ConnectionProblem;
 
 /// Maximum time spent on one request. An election takes less than a second, the restart of a master a few
 /// seconds.
-pub const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time spent on a request for the list of the masters, which people ask for when masters fail.
-pub const SHORT_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const SHORT_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before a master that has not sent `Retry-After` is asked again.
 const DEFAULT_PAUSE: Duration = Duration::from_millis(500);
 /// Lower bound of a pause that a master asks for.

@@ -66,7 +66,8 @@ pub struct CreateTokenArgs {
 }
 
 /// Who may use a token, and for what.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum TokenRole {
     /// Join token for one master.
     Master,
@@ -84,20 +85,13 @@ pub enum TokenRole {
 
 impl TokenRole {
     /// Returns whether machines join with the token.
-    pub fn is_for_machines(self) -> bool {
+    pub(crate) fn is_for_machines(self) -> bool {
         matches!(self, Self::Master | Self::Agent)
     }
 
     /// Returns the name that the REST API has for the role.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Master => "master",
-            Self::Agent => "agent",
-            Self::View => "view",
-            Self::Deploy => "deploy",
-            Self::Operate => "operate",
-            Self::Admin => "admin",
-        }
+        self.into()
     }
 }
 

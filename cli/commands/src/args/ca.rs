@@ -22,7 +22,7 @@ pub enum CaVerb {
                       All join tokens are revoked: create new ones for machines that join later."
     )]
     Rotate,
-    /// Save the keys of the cluster, which no backup contains. Reads a master's data directory.
+    /// Save the keys of the cluster, which the file of `masters backup` lacks. Reads a master's data directory.
     #[command(
         after_help = "Example:\n  clusterctl ca export-key cluster-key.pem --data-dir /var/lib/gantry\n\nWith this file \
                             and a backup, `clusterctl masters restore` brings the cluster back. Anyone who has it can join as a master."

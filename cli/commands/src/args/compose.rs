@@ -160,7 +160,7 @@ pub enum ComposeVerb {
     },
     /// List the releases of the project: who deployed which commit, and when.
     #[command(after_help = "Example:\n  clusterctl compose releases")]
-    #[command(name = "releases", alias = "versions")]
+    #[command(name = "releases")]
     Versions,
     /// Keep the project's variables in the cluster, where they win over each checkout's .env.
     #[command(

@@ -140,6 +140,15 @@ pub struct UpgradeArgs {
     /// The release to download. [default: that of this program]
     #[arg(long, value_name = "VERSION", conflicts_with = "binary")]
     pub to: Option<String>,
+    /// Only show what the upgrade would close or refuse in this cluster.
+    #[arg(long, conflicts_with_all = ["hold", "rollback"])]
+    pub plan: bool,
+    /// Pass this to `firewall allow` in the last step, in which the firewall begins. Can be repeated.
+    #[arg(long, value_name = "NETWORK|PORT", conflicts_with_all = ["hold", "rollback"])]
+    pub allow: Vec<spec::wire::firewall::Opening>,
+    /// Don't ask before an upgrade that closes something.
+    #[arg(long, short)]
+    pub yes: bool,
     /// Stop before the last step, to try the new release.
     #[arg(long)]
     pub hold: bool,

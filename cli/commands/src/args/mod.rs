@@ -9,6 +9,7 @@ mod ca;
 mod compose;
 mod compose_containers;
 mod copy;
+mod firewall;
 mod framework;
 mod images;
 mod instances;
@@ -19,7 +20,6 @@ mod masters;
 mod network;
 pub mod notify;
 pub mod nouns;
-pub mod pages;
 mod quotas;
 mod releases;
 pub mod remote;
@@ -53,6 +53,7 @@ pub use array::ArrayArgs;
 pub use backups::{BackupsVerb, EnableBackupsArgs, RestoreBackupArgs};
 pub use ca::CaVerb;
 pub use copy::{CollectArgs, CopyEnd, CpArgs};
+pub use firewall::FirewallVerb;
 pub use images::{ImageArgs, ImagesVerb, LoginPlace};
 pub use jobs::JobsArgs;
 pub use logs::{LogSearchArgs, LogShippingVerb};
@@ -72,7 +73,7 @@ pub const INSTALLED_SOCKET: &str = "/run/gantry/rest.sock";
 /// Style of errors and failures.
 pub const RED: Style = AnsiColor::Red.on_default().bold();
 /// Style of healthy or successful states.
-pub const GREEN: Style = AnsiColor::Green.on_default();
+pub(crate) const GREEN: Style = AnsiColor::Green.on_default();
 /// Style of pending states and warnings.
 pub const YELLOW: Style = AnsiColor::Yellow.on_default();
 
@@ -87,7 +88,7 @@ pub struct Cli {
 }
 
 /// The master that is asked by default.
-pub const DEFAULT_MASTER: &str = "http://127.0.0.1:8080";
+pub(crate) const DEFAULT_MASTER: &str = "http://127.0.0.1:8080";
 
 /// Options of every verb that talks to a master.
 #[derive(Clone, Debug, Args)]
@@ -232,7 +233,7 @@ pub struct ChangeArgs {
 
 impl ChangeArgs {
     /// Whether misspelt fields are refused here. With --strict the masters refuse them, with all other unknown ones.
-    pub fn refuses_misspelt(&self) -> bool {
+    pub(crate) fn refuses_misspelt(&self) -> bool {
         !self.strict && !self.allow_unknown
     }
 }
@@ -241,12 +242,6 @@ impl ChangeArgs {
 pub struct DeploymentsArgs {
     #[command(subcommand)]
     pub verb: Option<nouns::DeploymentsVerb>,
-    #[arg(long, hide = true, value_name = "DEPLOYMENT")]
-    pub cancel: Option<String>,
-    #[arg(long, hide = true, requires = "cancel")]
-    pub force: bool,
-    #[arg(long, hide = true, value_name = "DEPLOYMENT", conflicts_with = "cancel")]
-    pub retry: Option<String>,
     #[command(flatten)]
     pub list: ListArgs,
 }
@@ -255,8 +250,6 @@ pub struct DeploymentsArgs {
 pub struct QueueArgs {
     #[command(subcommand)]
     pub verb: Option<nouns::QueueVerb>,
-    #[arg(long, hide = true, value_name = "APP")]
-    pub retry: Option<String>,
     #[command(flatten)]
     pub list: ListArgs,
 }
@@ -328,20 +321,12 @@ fn instances(text: &str) -> Result<u32, String> {
     number.ok_or_else(|| "write the new number of instances, such as 3".to_owned())
 }
 
-/// Parses a duration with an optional unit: `90`, `90s`, `500ms`, `5m`, `1h`. The default unit is the second.
+/// Parses a duration such as `90s`, `500ms` or `1h30m`. The default unit is the second.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: u64 =
-        text[..digits].parse().map_err(|_| format!("`{text}` is not a time such as 90s or 5m"))?;
-    let millis = match &text[digits..] {
-        "ms" => Some(number),
-        "" | "s" => number.checked_mul(1000),
-        "m" => number.checked_mul(60_000),
-        "h" => number.checked_mul(3_600_000),
-        "d" => number.checked_mul(86_400_000),
-        unit => return Err(format!("`{unit}` is not a unit of time: use ms, s, m, h or d")),
-    };
-    millis.map(Duration::from_millis).ok_or_else(|| format!("`{text}` is too long"))
+    let seconds = spec::primitives::units::parse_seconds(text);
+    let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let duration = duration.filter(|duration| u64::try_from(duration.as_millis()).is_ok());
+    duration.ok_or_else(|| format!("`{text}` is not a time such as 500ms, 90s, 5m, 1h30m or 7d"))
 }
 
 /// Formats milliseconds as [`duration`] reads them: `1500ms`, `75s`, `5m`.
@@ -386,12 +371,23 @@ mod tests {
     fn durations_are_parsed_with_their_unit() {
         assert_eq!(duration("90"), Ok(Duration::from_secs(90)));
         assert_eq!(duration("5m"), Ok(Duration::from_secs(300)));
+        assert!(duration("1,000s").is_err());
         assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
+        for (text, seconds) in [
+            ("1h30m", 5400),
+            ("1.5m", 90),
+            (".5h", 1800),
+            ("2min", 120),
+            ("1.5d", 129_600),
+            ("1d12h", 129_600),
+        ] {
+            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
         for (text, millis) in [("1500ms", 1500), ("75s", 75_000), ("5m", 300_000)] {
             assert_eq!(duration_text(millis), text);
             assert_eq!(duration(text), Ok(Duration::from_millis(millis)));
         }
-        for wrong in ["", "m", "5 m", "1y", "99999999999999999h"] {
+        for wrong in ["", "m", "-5s", "1y", "99999999999999999h"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
     }

@@ -6,7 +6,7 @@ use clap::Subcommand;
 pub enum NetworkVerb {
     /// Show the machines on the network, and the addresses of apps and services. This is the default.
     #[command(after_help = "Example:\n  clusterctl network show")]
-    #[command(name = "show", alias = "status")]
+    #[command(name = "show")]
     Status,
     /// Turn on the cluster network and service addresses on all machines.
     #[command(after_help = "\

@@ -1,11 +1,10 @@
-//! `NOUN list|show|remove|...` for the commands that earlier releases spelt with flags or as verbs. Both spellings become one [`Verb`].
+//! The verbs below nouns such as `apps`, `jobs` and `queue`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::pages::{MaintenanceMode, PageVerb};
-use super::{ListArgs, MastersVerb, Verb, WaitArgs};
+use super::{ListArgs, WaitArgs};
 
 // The arguments of a noun that can only be listed, with or without the word `list`.
 #[derive(Debug, Args)]
@@ -23,9 +22,8 @@ enum ListVerb<T: Args> {
 }
 
 impl<T: Args> Listed<T> {
-    /// Also returns whether the word `list` was given, which may be a name.
-    pub fn into_args(self) -> (T, bool) {
-        self.verb.map_or((self.args, false), |ListVerb::List(args)| (args, true))
+    pub(crate) fn into_args(self) -> T {
+        self.verb.map_or(self.args, |ListVerb::List(args)| args)
     }
 }
 
@@ -189,66 +187,4 @@ pub enum ErrorPagesVerb {
         /// The app or group.
         app: String,
     },
-}
-
-impl Verb {
-    /// Returns the one form in which the rest of the program knows a command.
-    pub fn normalized(self) -> Self {
-        match self {
-            Self::Apps { verb: Some(AppsVerb::List(list)), .. } => Self::Apps { verb: None, list },
-            Self::Apps { verb: Some(AppsVerb::Show { app }), .. } => Self::Show { app },
-            Self::Apps { verb: Some(AppsVerb::Remove(args)), .. } => Self::Remove(args),
-            Self::Releases(ReleasesVerb::List { app, list }) => Self::Versions { app, list },
-            Self::Masters { verb: Some(MastersVerb::Backup(args)), .. } => Self::Backup(args),
-            Self::Masters { verb: Some(MastersVerb::Restore(args)), .. } => Self::Restore(args),
-            Self::Masters { verb: Some(MastersVerb::Recover(args)), .. } => Self::Recover(args),
-            Self::MaintenanceMode(MaintenanceVerb::Enable { app, allow, page }) => {
-                Self::Page(PageVerb::Maintenance { app, mode: MaintenanceMode::On, allow, page })
-            }
-            Self::MaintenanceMode(MaintenanceVerb::Disable { app }) => Self::Page(PageVerb::Maintenance {
-                app,
-                mode: MaintenanceMode::Off,
-                allow: Vec::new(),
-                page: None,
-            }),
-            Self::ErrorPages(ErrorPagesVerb::Set { app, file }) => {
-                Self::Page(PageVerb::ErrorPage { app, file: Some(file), remove: false })
-            }
-            Self::ErrorPages(ErrorPagesVerb::Remove { app }) => {
-                Self::Page(PageVerb::ErrorPage { app, file: None, remove: true })
-            }
-            Self::Deployments(mut args) => {
-                match args.verb.take() {
-                    Some(DeploymentsVerb::List(list)) => args.list = list,
-                    Some(DeploymentsVerb::Cancel { deployment, force }) => {
-                        (args.cancel, args.force) = (Some(deployment), force)
-                    }
-                    Some(DeploymentsVerb::Retry { deployment }) => args.retry = Some(deployment),
-                    None => {}
-                }
-                Self::Deployments(args)
-            }
-            Self::Queue(mut args) => {
-                match args.verb.take() {
-                    Some(QueueVerb::List(list)) => args.list = list,
-                    Some(QueueVerb::Retry { app }) => args.retry = Some(app),
-                    None => {}
-                }
-                Self::Queue(args)
-            }
-            Self::Jobs(mut args) => {
-                match args.verb.take() {
-                    Some(JobsVerb::List(list)) => args.list = list,
-                    Some(JobsVerb::Start { job }) => args.start = Some(job),
-                    Some(JobsVerb::Save { file, allow_unknown }) => {
-                        (args.save, args.allow_unknown) = (Some(file), allow_unknown)
-                    }
-                    Some(JobsVerb::Remove { job, wipe }) => (args.remove, args.wipe) = (Some(job), wipe),
-                    None => {}
-                }
-                Self::Jobs(args)
-            }
-            verb => verb,
-        }
-    }
 }

@@ -11,7 +11,7 @@ use super::{CreateTokenArgs, duration};
 pub enum RemoteVerb {
     /// Save clusters under names, switch, and share access.
     #[command(after_help = "Example:\n  clusterctl contexts use staging")]
-    #[command(name = "contexts", alias = "context")]
+    #[command(name = "contexts")]
     Context {
         #[command(subcommand)]
         verb: Option<ContextVerb>,

@@ -118,7 +118,7 @@ impl RunArgs {
     /// CPUs of a job that does not say how many it needs, as for apps.
     pub const CPUS_DEFAULT: f64 = 1.0;
     /// Memory of a job that does not say how much it needs, in MiB.
-    pub const MEM_DEFAULT: u32 = 128;
+    pub(crate) const MEM_DEFAULT: u32 = 128;
 }
 
 /// Parses a variable.

@@ -9,7 +9,7 @@ use slurm::rows::RowFilter;
 use slurm::sinfo::Sinfo;
 use slurm::values::SlurmId;
 
-pub const SLURM_COMMANDS: [&str; 10] =
+pub(crate) const SLURM_COMMANDS: [&str; 10] =
     ["sbatch", "srun", "salloc", "squeue", "sacct", "scancel", "scontrol", "sinfo", "sacctmgr", "sshare"];
 
 #[derive(Debug, Subcommand)]
@@ -52,7 +52,7 @@ pub enum SlurmVerb {
 /// These have a parser of their own, since their options clash with the global ones. `cli/slurm` reads those of `sbatch` and `srun`.
 #[derive(Debug, Parser)]
 #[command(multicall = true)]
-pub enum SlurmCommand {
+pub(crate) enum SlurmCommand {
     Sinfo(Sinfo),
     Squeue(Squeue),
     Sacct(Sacct),

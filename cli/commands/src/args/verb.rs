@@ -64,12 +64,7 @@ pub enum Verb {
     /// List a project's releases, or an app's versions.
     #[command(subcommand, after_help = "Example:\n  clusterctl releases list /shop")]
     Releases(nouns::ReleasesVerb),
-    /// Earlier spelling of `apps show`.
-    #[command(hide = true)]
-    Show {
-        /// App id.
-        app: String,
-    },
+
     /// List tasks, of one app or of all.
     #[command(disable_help_subcommand = true)]
     Tasks(nouns::Listed<nouns::TasksArgs>),
@@ -82,8 +77,6 @@ pub enum Verb {
     /// Replace the load balancer's error page for an app or group.
     #[command(subcommand, after_help = "Example:\n  clusterctl error-pages set /shop error.html")]
     ErrorPages(nouns::ErrorPagesVerb),
-    #[command(flatten)]
-    Page(pages::PageVerb),
     /// Show which agents and tasks use the most CPU and memory.
     #[command(
         after_help = "Example:\n  clusterctl top\n\nOn a terminal it refreshes every 2 seconds, until Ctrl-C."
@@ -155,14 +148,7 @@ pub enum Verb {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Earlier spelling of `releases list`.
-    #[command(hide = true)]
-    Versions {
-        /// App or group id.
-        app: String,
-        #[command(flatten)]
-        list: ListArgs,
-    },
+
     /// Roll back an app or a whole group.
     #[command(
         after_help = "Example:\n  clusterctl rollback /shop/web\n\nWithout a version it is the last one that \
@@ -277,15 +263,6 @@ pub enum Verb {
         #[command(flatten)]
         list: ListArgs,
     },
-    /// Earlier spelling of `masters backup`.
-    #[command(hide = true)]
-    Backup(BackupArgs),
-    /// Earlier spelling of `masters restore`.
-    #[command(hide = true)]
-    Restore(RestoreArgs),
-    /// Earlier spelling of `masters recover`.
-    #[command(hide = true)]
-    Recover(RecoverArgs),
     /// Create, show or replace the CA of the cluster.
     #[command(after_help = "Example:\n  clusterctl ca show")]
     Ca {
@@ -297,6 +274,12 @@ pub enum Verb {
     Network {
         #[command(subcommand)]
         verb: Option<NetworkVerb>,
+    },
+    /// Show or change what public addresses can reach.
+    #[command(after_help = "Example:\n  clusterctl firewall allow 203.0.113.0/24")]
+    Firewall {
+        #[command(subcommand)]
+        verb: Option<FirewallVerb>,
     },
     /// Set trusted proxies, DNS updates or the web UI's domain.
     #[command(after_help = "Example:\n  clusterctl ingress set --trusted-proxies 10.0.0.0/24")]
@@ -314,7 +297,7 @@ pub enum Verb {
     #[command(
         after_help = "Example:\n  clusterctl tokens create agent\n  clusterctl tokens create deploy --name ann --group /shop"
     )]
-    #[command(name = "tokens", alias = "token")]
+    #[command(name = "tokens")]
     Token {
         #[command(subcommand)]
         verb: Option<TokenVerb>,
@@ -329,7 +312,7 @@ pub enum Verb {
     #[command(
         after_help = "Example:\n  clusterctl policies show /shop\n  clusterctl policies set /shop --host-path /srv/shop"
     )]
-    #[command(name = "policies", alias = "policy")]
+    #[command(name = "policies")]
     Policy {
         #[command(subcommand)]
         verb: Option<PolicyVerb>,
@@ -338,7 +321,7 @@ pub enum Verb {
     #[command(
         after_help = "Example:\n  clusterctl quotas set /research --guarantee-cpus 16 --max-cpus 64\n  clusterctl quotas list"
     )]
-    #[command(name = "quotas", alias = "quota")]
+    #[command(name = "quotas")]
     Quota {
         #[command(subcommand)]
         verb: Option<QuotaVerb>,
@@ -351,14 +334,14 @@ Example:
 Secrets never appear in responses or events, and backups have them encrypted.
 An app in /shop gets it as an environment variable with
   \"env\": {\"PASSWORD\": {\"secret\": \"db\"}}, \"secrets\": {\"db\": {\"source\": \"shop/DB_PASSWORD\"}}")]
-    #[command(name = "secrets", alias = "secret")]
+    #[command(name = "secrets")]
     Secret {
         #[command(subcommand)]
         verb: Option<SecretVerb>,
     },
     /// Be told of problems by chat, push, e-mail or webhook.
     #[command(after_help = "Example:\n  clusterctl alerts add https://ntfy.example.com/ops")]
-    #[command(name = "alerts", alias = "notify")]
+    #[command(name = "alerts")]
     Notify {
         #[command(subcommand)]
         verb: Option<notify::NotifyVerb>,

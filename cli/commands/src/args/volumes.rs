@@ -11,7 +11,7 @@ pub struct DataArgs {
     /// Copy the project's volumes from the local Docker into the cluster, without asking.
     #[arg(long)]
     pub take_over: bool,
-    /// Start with empty volumes, although the local Docker has some of the project, or they are `external`.
+    /// Start with empty volumes, although the local Docker has some of the project, they are `external`, or an earlier host path has data.
     #[arg(long, conflicts_with = "take_over")]
     pub start_empty: bool,
     /// Send your changes of this file, or of files in this folder, even if git doesn't track them or the cluster's have changed too.

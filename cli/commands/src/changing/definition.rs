@@ -6,9 +6,9 @@ use anyhow::{Context, anyhow};
 use client::{ClientError, ErrorResponse, StatusCode};
 use serde_json::Value;
 use spec::reader::{self, SourceNode};
+use system::shell::quote;
 
 use super::misspelt;
-use crate::host::shell::quote;
 use crate::host::text_file;
 use crate::lookups::jobs;
 
@@ -54,7 +54,7 @@ impl SourcedDefinition {
     }
 
     /// Fails if a field is most likely misspelt.
-    pub fn refuse_misspelt(&self) -> anyhow::Result<()> {
+    pub(crate) fn refuse_misspelt(&self) -> anyhow::Result<()> {
         self.parts().try_for_each(|part| {
             misspelt::refuse(&part.json).map_err(|error| anyhow!(part.place(&error.to_string())))
         })
@@ -77,7 +77,7 @@ impl SourcedDefinition {
     }
 
     /// Returns the file and the line of an app or a group of this definition that an error mentions.
-    pub fn mentioned_in(&self, error: &str) -> Option<String> {
+    pub(crate) fn mentioned_in(&self, error: &str) -> Option<String> {
         let words = error.split(|c: char| !c.is_alphanumeric() && !"/-._".contains(c));
         let mut ids = words.filter(|word| word.starts_with('/')).map(|id| id.trim_end_matches('.'));
         ids.find_map(|id| self.source.line_of_definition(id)).map(|line| self.at(Some(line)))

@@ -29,7 +29,7 @@ pub struct ShownPlan {
 }
 
 /// A PUT request that changes any number of apps, and the answer to its dry run.
-pub struct PlannedChange<'a> {
+pub(crate) struct PlannedChange<'a> {
     master: &'a MasterClient,
     /// The path, with a query.
     path: String,
@@ -51,10 +51,14 @@ impl<'a> PlannedChange<'a> {
         change(self.master, Method::PUT, &mut self.path.clone(), Some(self.document)).await
     }
 
-    /// Returns the ids of the apps that are new or change, or whose tasks do not all run.
-    pub fn changed_apps(&self) -> Vec<String> {
-        let is_changed = |app: &&AppPlan| app.created || !app.changes.is_empty() || app.started > 0;
-        self.plan.apps.iter().filter(is_changed).map(|app| app.app.clone()).collect()
+    /// Returns the ids of the apps that the masters say it concerns. Those that it leaves as they are have to run too.
+    pub fn apps(&self) -> Vec<String> {
+        self.plan.apps.iter().map(|app| app.app.clone()).collect()
+    }
+
+    /// Whether an app is new or changes, or gets tasks.
+    pub fn changes_apps(&self) -> bool {
+        self.plan.apps.iter().any(|app| app.created || !app.changes.is_empty() || app.started > 0)
     }
 
     /// Whether groups are created, changed or removed, apart from those that come with their first app.
@@ -70,7 +74,7 @@ impl<'a> PlannedChange<'a> {
     }
 
     /// Returns the ids of the apps that are removed.
-    pub fn removed_apps(&self) -> Vec<String> {
+    pub(crate) fn removed_apps(&self) -> Vec<String> {
         removed_apps(&self.plan).collect()
     }
 }
@@ -108,7 +112,7 @@ pub async fn preview(
 }
 
 /// Asks for a plan. If protection refuses it and `only_plans`, this says so, and returns what `--override-protection` would do.
-pub async fn despite_protection(
+pub(crate) async fn despite_protection(
     master: &MasterClient,
     only_plans: bool,
     ask: impl AsyncFn() -> anyhow::Result<Value>,
@@ -149,10 +153,11 @@ pub fn lines(plan: &ShownPlan) -> Vec<String> {
             let (names, s) = (names.join(", "), plural(replaced as u64));
             lines.push(format!("  {replaced} task{s} to replace: {names}{more}"));
         }
-        if started > 0 {
+        let is_news = app.created || !app.changes.is_empty() || replaced > 0 || app.no_room.is_some();
+        if started > 0 && is_news {
             let room = match &app.no_room {
                 None => paint(GREEN, " can be placed"),
-                // Masters of earlier versions do not say how many.
+
                 Some(reason) if (1..started).contains(&without_room) => {
                     paint(RED, &format!(", {without_room} cannot be placed: {reason}"))
                 }
@@ -217,12 +222,12 @@ pub fn removed(plan: &ShownPlan) -> Vec<String> {
 }
 
 /// Returns the ids of the apps that a plan removes.
-pub fn removed_apps(plan: &ShownPlan) -> impl Iterator<Item = String> {
+pub(crate) fn removed_apps(plan: &ShownPlan) -> impl Iterator<Item = String> {
     plan.removed.iter().map(|app| app.app.clone())
 }
 
 /// Formats which apps a change would remove.
-pub fn removal_lines(plan: &ShownPlan) -> Vec<String> {
+pub(crate) fn removal_lines(plan: &ShownPlan) -> Vec<String> {
     let line = |RemovedApp { app, tasks, deletes_data }: &RemovedApp| {
         let data = if *deletes_data { " and its data" } else { "" };
         format!("{app} {}, with {tasks} task{}{data}", paint(RED, "is removed"), plural((*tasks).into()))

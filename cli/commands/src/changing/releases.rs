@@ -27,7 +27,7 @@ pub fn query(args: &ReleaseArgs, source: Option<&Path>) -> String {
 }
 
 /// Like [`query`], for a commit and whether the sources differ from it.
-pub fn query_of_commit(args: &ReleaseArgs, commit: Option<(String, bool)>) -> String {
+pub(crate) fn query_of_commit(args: &ReleaseArgs, commit: Option<(String, bool)>) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.append_pair("release", args.message.as_deref().unwrap_or_default());
     let user = ["GITHUB_ACTOR", "GITLAB_USER_LOGIN", "SUDO_USER", "USER", "LOGNAME"]
@@ -55,7 +55,7 @@ pub async fn read(master: &MasterClient, group: &str) -> anyhow::Result<ReleaseL
 }
 
 /// Adds to a table when the groups in and around `group` expire, and whether it is protected.
-pub async fn with_expiries(master: &MasterClient, group: &str, mut listing: Listing) -> Listing {
+pub(crate) async fn with_expiries(master: &MasterClient, group: &str, mut listing: Listing) -> Listing {
     if let Listing::Lines(lines) = &mut listing {
         let ReleaseList { expiries, protected, .. } = known(master, group).await;
         lines.extend(expiries.iter().map(|expiry| expiry_line(expiry, master.now())));
@@ -64,7 +64,7 @@ pub async fn with_expiries(master: &MasterClient, group: &str, mut listing: List
     listing
 }
 
-pub fn expiry_line(expiry: &ExpiryInfo, now: Timestamp) -> String {
+pub(crate) fn expiry_line(expiry: &ExpiryInfo, now: Timestamp) -> String {
     let group = &expiry.group;
     match expiry.expires_at {
         Some(end) => format!(
@@ -138,7 +138,7 @@ pub async fn roll_back(
     );
     let ask = async || Ok(master.call(Method::POST, &path, None).await?);
     let planned = match plan::despite_protection(master, only_plans, ask).await {
-        // Masters of 0.5 have no plan. The rollback itself says if a release is missing.
+        // The rollback itself says if a release is missing.
         Err(error) if crate::lookups::apps::is_missing(&error) && !only_plans => json!({}),
         planned => planned?,
     };
@@ -181,7 +181,7 @@ pub async fn roll_back(
 /// Says from which commit to which a rollback leads, if both releases have one.
 fn commits_of_rollback(list: &ReleaseList, number: Option<u64>) -> Option<String> {
     let origins = || list.releases.iter().map(|release| &release.origin);
-    let from = origins().max_by_key(|origin| origin.number)?.commit.as_ref()?;
+    let from = list.releases.iter().find(|release| !release.implicit)?.origin.commit.as_ref()?;
     let to = origins().find(|origin| Some(origin.number) == number)?.commit.as_ref()?;
     Some(format!(", from the commit {from:.10} to {to:.10}"))
 }
@@ -212,7 +212,7 @@ fn print_effects_of_rollback(mut effects: ReleaseEffects, only_plans: bool) {
 }
 
 /// Prints what changes besides the apps.
-pub fn print_effects(effects: &ReleaseEffects, only_plans: bool) {
+pub(crate) fn print_effects(effects: &ReleaseEffects, only_plans: bool) {
     let is = if only_plans { "would be" } else { "is" };
     let lists = [
         ("secret", &effects.created_secrets, "created"),

@@ -17,7 +17,11 @@ const READ_ADDRESSES: &str =
 
 /// Adds machines to a context, which is created if necessary and becomes the current one. It gets an admin token unless its own
 /// is valid. The cluster learns their addresses, in place of others if they were `just_installed`.
-pub async fn add_machines(name: &str, machines: &[String], just_installed: bool) -> anyhow::Result<()> {
+pub(crate) async fn add_machines(
+    name: &str,
+    machines: &[String],
+    just_installed: bool,
+) -> anyhow::Result<()> {
     check_name(name)?;
     let saved = find(name)?;
     ensure!(
@@ -52,7 +56,7 @@ pub async fn add_machines(name: &str, machines: &[String], just_installed: bool)
             Err(error) if !error.has_status(StatusCode::UNAUTHORIZED) => return Err(error.into()),
             _ => {
                 context.token = Some(
-                    ask::<NewAccessToken>(&ssh, &["token", "create", "admin", "--name", &token_name()])?
+                    ask::<NewAccessToken>(&ssh, &["tokens", "create", "admin", "--name", &token_name()])?
                         .token,
                 )
             }

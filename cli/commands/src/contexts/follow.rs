@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use api::{AgentList, MachineChange, MachineInfo, MachineList, MasterList};
-use base::cold::ColdCollect;
+use api::{MachineChange, MachineInfo, MachineList};
 use client::{MasterClient, Method};
 use tokio::time::timeout;
 
@@ -15,14 +14,9 @@ use crate::host::ssh::SshAddress;
 /// The most that a command which has done its work waits for the list.
 const ASIDE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Lists the machines, also of masters before 0.6.
+/// Lists the machines.
 pub async fn machine_list(master: &MasterClient) -> anyhow::Result<MachineList> {
-    if let Some(list) = master.get_optional("/v1/machines").await? {
-        return Ok(list);
-    }
-    let (AgentList { agents }, MasterList { masters, .. }) =
-        (master.get("/v2/agents").await?, master.get("/v2/masters").await?);
-    Ok(MachineList::of(agents, masters))
+    Ok(master.get("/v1/machines").await?)
 }
 
 /// Returns the context as it is with these machines, and saves that if it is a saved one.
@@ -35,7 +29,7 @@ pub fn follow(context: &Context, list: &MachineList) -> anyhow::Result<Context> 
 }
 
 /// Has the context in use follow. If that fails, the next command tries again.
-pub async fn follow_active(master: &MasterClient) {
+pub(crate) async fn follow_active(master: &MasterClient) {
     if let Some(context) =
         ACTIVE.get().filter(|active| find(&active.name).is_ok_and(|saved| saved.as_ref() == Some(active)))
         && !master.is_reading_copies()
@@ -45,10 +39,10 @@ pub async fn follow_active(master: &MasterClient) {
     }
 }
 
-/// Tells the cluster the SSH addresses that it lacks, and the `newer` ones. Masters before 0.6 keep none.
-pub async fn record_addresses(context: &Context, newer: &[String]) {
+/// Tells the cluster the SSH addresses that it lacks, and the `newer` ones.
+pub(crate) async fn record_addresses(context: &Context, newer: &[String]) {
     let Ok(master) = context.addresses().map(|addresses| MasterClient::new(addresses, drop)) else { return };
-    let Ok(Some(list)) = master.get_optional::<MachineList>("/v1/machines").await else { return };
+    let Ok(list) = master.get::<MachineList>("/v1/machines").await else { return };
     for machine in &list.machines {
         let own = context.machines.iter().find(|own| has_address(machine, own.ip));
         if let Some(own) = own
@@ -109,9 +103,9 @@ fn followed(context: &Context, list: &MachineList) -> Context {
     let Some(model) = context.masters.iter().find(is_exact) else { return new };
     let is_current = |ip| masters().any(|it| has_address(it, ip) || api_of(it).is_none());
     new.masters.retain(|endpoint| ip_of(endpoint).is_none_or(is_current));
-    let has_one_way =
-        context.masters.iter().map(|endpoint| &endpoint.ssh).cold_collect::<BTreeSet<_>>().len() == 1
-            && context.machines.is_empty();
+    let has_one_way = context.masters.iter().map(|endpoint| &endpoint.ssh).collect::<BTreeSet<_>>().len()
+        == 1
+        && context.machines.is_empty();
     for (machine, api) in masters().filter_map(|machine| Some((machine, api_of(machine)?))) {
         let is_known = new.masters.iter().filter_map(ip_of).any(|ip| has_address(machine, ip));
         if !is_known && !api.ip().is_loopback() && new.masters.len() < ENDPOINTS_MAX {

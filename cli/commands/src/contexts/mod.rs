@@ -11,7 +11,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, anyhow, ensure};
-use base::cold::ColdSort;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -20,8 +19,9 @@ use identity::TrustedMasters;
 use identity::tls::anonymous_client_config;
 use serde::{Deserialize, Serialize};
 
-pub use self::adopt::add_machines;
-pub use self::follow::{follow, follow_active, machine_list, record_addresses};
+pub(crate) use self::adopt::add_machines;
+pub use self::follow::{follow, machine_list};
+pub(crate) use self::follow::{follow_active, record_addresses};
 use crate::args::{ClientArgs, DEFAULT_MASTER};
 use crate::host::ssh::SshAddress;
 
@@ -105,7 +105,7 @@ impl Context {
     }
 
     /// No error quotes the text, which is a secret.
-    pub fn from_shared(text: &str) -> anyhow::Result<Self> {
+    pub(crate) fn from_shared(text: &str) -> anyhow::Result<Self> {
         // Mail and chat programs break long lines.
         let text: String = text.split_whitespace().collect();
         let json = text.strip_prefix(SHARED_PREFIX).and_then(|rest| BASE64_URL_SAFE_NO_PAD.decode(rest).ok());
@@ -117,7 +117,7 @@ impl Context {
     }
 }
 
-pub fn parse_ssh(text: &str) -> anyhow::Result<SshAddress> {
+pub(crate) fn parse_ssh(text: &str) -> anyhow::Result<SshAddress> {
     text.parse().map_err(|advice| anyhow!("`{text}`: {advice}"))
 }
 
@@ -185,7 +185,7 @@ impl Saved {
         self.remove(&context.name);
         self.current = Some(context.name.clone());
         self.contexts.push(context);
-        self.contexts.cold_sort_by(|a, b| a.name.cmp(&b.name));
+        self.contexts.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(())
     }
 
@@ -200,7 +200,7 @@ pub fn find(name: &str) -> anyhow::Result<Option<Context>> {
 }
 
 /// Changes the saved form of the context in use. Returns `false` if there is none.
-pub fn update_active(change: impl FnOnce(&mut Context)) -> anyhow::Result<bool> {
+pub(crate) fn update_active(change: impl FnOnce(&mut Context)) -> anyhow::Result<bool> {
     let Some(active) = ACTIVE.get() else { return Ok(false) };
     if find(&active.name)?.as_ref() != Some(active) {
         return Ok(false);

@@ -14,13 +14,13 @@ pub struct EndedBySignal(pub libc::c_int);
 
 impl EndedBySignal {
     /// Ctrl-C.
-    pub const INTERRUPT: Self = Self(libc::SIGINT);
+    pub(crate) const INTERRUPT: Self = Self(libc::SIGINT);
     /// SIGTERM, by which CI systems and `timeout` end a program.
-    pub const TERMINATE: Self = Self(libc::SIGTERM);
+    pub(crate) const TERMINATE: Self = Self(libc::SIGTERM);
     /// SIGHUP: the terminal was closed.
-    pub const HANGUP: Self = Self(libc::SIGHUP);
+    pub(crate) const HANGUP: Self = Self(libc::SIGHUP);
     /// SIGPIPE: the reader of the output has gone.
-    pub const UNREAD: Self = Self(libc::SIGPIPE);
+    pub(crate) const UNREAD: Self = Self(libc::SIGPIPE);
 
     /// Ends this process by the signal. Returns only in the first process of a container, which its own signals do not end.
     #[allow(unsafe_code, reason = "the standard library can neither reset nor raise a signal")]
@@ -56,7 +56,7 @@ pub fn end_when_unread() {
 
 /// Undoes [`end_when_unread`], for work that must clean up. Listening with tokio would not, since it also calls the previous handler.
 #[allow(unsafe_code, reason = "the standard library cannot ignore a signal")]
-pub fn continue_when_unread() {
+pub(crate) fn continue_when_unread() {
     // SAFETY: `SIG_IGN` is a valid disposition.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
 }

@@ -15,7 +15,7 @@ pub fn head(directory: &Path) -> Option<(String, bool)> {
 }
 
 /// Whether the commits after this one have changed anything in a directory but its Compose files. False if Git cannot tell.
-pub fn has_changed_since(directory: &Path, commit: &str) -> bool {
+pub(crate) fn has_changed_since(directory: &Path, commit: &str) -> bool {
     let mut git = Command::new("git");
     git.args(["diff", "--quiet", "--end-of-options", commit, "HEAD", "--", ".", ":!*compose*.y*ml"]);
     git.current_dir(directory).output().is_ok_and(|output| output.status.code() == Some(1))
@@ -28,7 +28,7 @@ fn answer(directory: &Path, args: &[&str]) -> Option<String> {
 }
 
 /// Returns the commits with which the history begins, the oldest first; none for a shallow clone.
-pub fn root_commits(directory: &Path) -> Vec<String> {
+pub(crate) fn root_commits(directory: &Path) -> Vec<String> {
     if answer(directory, &["rev-parse", "--is-shallow-repository"]).as_deref() != Some("false") {
         return Vec::new();
     }
@@ -36,15 +36,20 @@ pub fn root_commits(directory: &Path) -> Vec<String> {
     roots.unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
+/// Returns the path of a directory below the top of its checkout; `None` outside of one.
+pub fn path_in_repository(directory: &Path) -> Option<String> {
+    answer(directory, &["rev-parse", "--show-prefix"])
+}
+
 /// Returns the addresses of the remotes.
-pub fn remote_urls(directory: &Path) -> Vec<String> {
+pub(crate) fn remote_urls(directory: &Path) -> Vec<String> {
     let settings =
         answer(directory, &["config", "--local", "--get-regexp", r"^remote\..*\.url$"]).unwrap_or_default();
     settings.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned())).collect()
 }
 
 /// Whether the repository has a commit, on any branch or none.
-pub fn has_commit(directory: &Path, commit: &str) -> bool {
+pub(crate) fn has_commit(directory: &Path, commit: &str) -> bool {
     answer(directory, &["cat-file", "-e", "--end-of-options", commit]).is_some()
 }
 

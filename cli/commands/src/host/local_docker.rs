@@ -3,7 +3,6 @@
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
-use base::cold::ColdSort;
 use blobs::{BlockHash, Scan};
 use serde_json::{Value, json};
 use spec::task::image::{pushed_name, repository};
@@ -40,7 +39,7 @@ impl LocalImage {
     /// provenance, which differs for each build.
     pub fn content_id(&self) -> Option<String> {
         let mut contents = self.platforms().map(content_of).collect::<Option<Vec<_>>>()?;
-        contents.cold_sort();
+        contents.sort();
         Some(BlockHash::of(contents.concat().as_bytes()).to_string())
     }
 
@@ -65,7 +64,7 @@ impl LocalImage {
 
     /// Whether it is certain that it was made here, and not pulled. The containerd store lists a digest even for such an image, but
     /// since Docker 29 it also says what it has built.
-    pub fn is_local_build(&self) -> bool {
+    pub(crate) fn is_local_build(&self) -> bool {
         let has = |origin: &str| self.main["Identity"][origin].get(0).is_some();
         self.texts("RepoDigests").next().is_none() || has("Build") && !has("Pull")
     }
@@ -83,7 +82,7 @@ impl LocalImage {
 
     /// Whether Docker knows that the registry of `name` has the image. The containerd store gives every image its id as a digest,
     /// and only recent releases say which ones they have pulled.
-    pub fn is_in_registry(&self, name: &str) -> bool {
+    pub(crate) fn is_in_registry(&self, name: &str) -> bool {
         let is_of_name =
             |reference: &str| pushed_name(repository(reference)) == pushed_name(repository(name));
         let pulls = self.main["Identity"]["Pull"].as_array().into_iter().flatten();

@@ -8,6 +8,5 @@ pub mod local_docker;
 pub mod local_port;
 pub mod name_lookup;
 pub mod release;
-pub mod shell;
 pub mod ssh;
 pub mod text_file;

@@ -5,25 +5,24 @@ use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use api::{RunDetails, RunResults, SavedTaskInfo, TaskPhase};
-use base::cold::{ColdCollect, ColdSort};
 use base::ids::RunId;
 use client::{MasterClient, StatusCode};
 use fs_tree::ConfinedDir;
 use futures_util::{StreamExt, stream};
 use indicatif::HumanBytes;
 use spec::job::saved_files::sandbox_path;
+use system::shell::quote;
 
 use super::copy::unpack;
 use super::logs::log_tasks::{LogTask, latest_tasks, split_task_id};
 use super::whole_output::{CUT_REASON, has_gap};
 use crate::args::{CollectArgs, LogFile};
-use crate::host::shell::quote;
 use crate::lookups::jobs::{run_path, runs_before};
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
 
 /// Number of downloads at once.
-pub const DOWNLOADS_MAX: usize = 4;
+pub(crate) const DOWNLOADS_MAX: usize = 4;
 
 /// Fetches each path from the last task of each instance, and says what it has done. Returns whether nothing has failed, and at
 /// least one instance has each path: often only the first one writes the result.
@@ -49,7 +48,7 @@ pub async fn collect(master: &MasterClient, args: &CollectArgs, run: &RunId, las
 }
 
 /// Returns a path in a sandbox as users and masters write it.
-pub fn shown_path(path: &Path) -> String {
+pub(crate) fn shown_path(path: &Path) -> String {
     if path.as_os_str().is_empty() { ".".to_owned() } else { path.to_string_lossy().into_owned() }
 }
 
@@ -71,7 +70,7 @@ impl<'a> Collection<'a> {
     }
 
     /// Like [`Self::fetch`], for a path that some task should have.
-    pub async fn fetch_and_report(&mut self, tasks: &[LogTask], path: &Path) -> usize {
+    pub(crate) async fn fetch_and_report(&mut self, tasks: &[LogTask], path: &Path) -> usize {
         let found = self.fetch(tasks, path).await;
         if found == 0 {
             self.report_unwritten(path);
@@ -157,6 +156,10 @@ impl<'a> Collection<'a> {
                     self.has_failed |= !skipped.is_empty();
                     found += 1;
                 }
+                Err(error) if is_forbidden(&error) => {
+                    terminal::print_error(&format!("{asked} was not collected: {error:#}"));
+                    self.has_failed = true;
+                }
                 Err(error) => {
                     terminal::print_error(&format!(
                         "{asked} was not collected: {error:#}. To try again: clusterctl cp {} .",
@@ -202,7 +205,7 @@ pub struct RunFiles {
     pub saved: RunResults,
 }
 
-pub fn saved_task(saved: &SavedTaskInfo) -> LogTask {
+pub(crate) fn saved_task(saved: &SavedTaskInfo) -> LogTask {
     let mut task = LogTask::new(saved.id.clone(), None);
     task.instance.clone_from(&saved.instance);
     task
@@ -222,7 +225,7 @@ impl RunFiles {
             let earlier = Self::of_one(master, id).await?;
             let is_first = !earlier.is_rerun();
             let Self { run, saved, .. } = earlier;
-            let known: BTreeSet<_> = files.tasks().into_iter().map(|task| task.instance).cold_collect();
+            let known: BTreeSet<_> = files.tasks().into_iter().map(|task| task.instance).collect();
             files.run.tasks.extend(run.tasks.into_iter().filter(|task| !known.contains(&task.instance)));
             files.saved.tasks.extend(saved.tasks.into_iter().filter(|task| !known.contains(&task.instance)));
             files.saved.failure = files.saved.failure.take().or(saved.failure);
@@ -237,11 +240,11 @@ impl RunFiles {
         Ok(files)
     }
 
-    pub fn is_rerun(&self) -> bool {
+    pub(crate) fn is_rerun(&self) -> bool {
         self.run.array.as_ref().is_some_and(|array| array.skipped > 0)
     }
 
-    pub async fn of_one(master: &MasterClient, id: RunId) -> anyhow::Result<Self> {
+    pub(crate) async fn of_one(master: &MasterClient, id: RunId) -> anyhow::Result<Self> {
         let run: Option<RunDetails> = master.get_optional(&run_path(&id)).await?;
         let saved: RunResults =
             master.get_optional(&format!("{}/results", run_path(&id))).await?.unwrap_or_default();
@@ -257,13 +260,13 @@ impl RunFiles {
     pub fn tasks(&self) -> Vec<LogTask> {
         let mut tasks: Vec<LogTask> =
             self.saved.tasks.iter().map(saved_task).chain(latest_tasks(&self.run)).collect();
-        tasks.cold_sort_by_key(|task| split_task_id(&task.id).1);
+        tasks.sort_by_key(|task| split_task_id(&task.id).1);
         let latest = tasks.into_iter().map(|task| (task.instance_id().to_owned(), task.with_container(None)));
-        latest.cold_collect::<BTreeMap<_, _>>().into_values().collect()
+        latest.collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
     /// Whether each instance gets a directory.
-    pub fn has_several(&self) -> bool {
+    pub(crate) fn has_several(&self) -> bool {
         self.run.array.is_some() || !self.given_up().is_empty() || self.tasks().len() > 1
     }
 
@@ -378,4 +381,8 @@ impl RunFiles {
         }
         is_complete && !collection.has_failed
     }
+}
+
+fn is_forbidden(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<client::ClientError>().is_some_and(|error| error.has_status(StatusCode::FORBIDDEN))
 }

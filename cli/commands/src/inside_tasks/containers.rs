@@ -77,7 +77,7 @@ pub async fn of_owner(master: &MasterClient, id: &str) -> Vec<OutlineContainer> 
 }
 
 /// Says which container is used and names the others, if there are any. Without `chosen`, it is the masters' default.
-pub fn print_choice(containers: &[OutlineContainer], chosen: Option<&str>) {
+pub(crate) fn print_choice(containers: &[OutlineContainer], chosen: Option<&str>) {
     choice(containers, chosen).iter().for_each(|line| terminal::print_error(line));
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use api::{RunDetails, TaskList, TaskPhase};
-use base::cold::ColdSort;
 use base::ids::TaskId;
 use client::{MasterClient, RestSocket, app_path};
 use futures_util::stream::{SplitSink, SplitStream};
@@ -25,7 +24,6 @@ use tokio_tungstenite::tungstenite::Message;
 use super::containers::{self, state_of};
 use crate::args::ExecArgs;
 use crate::lookups::apps::get_of_app;
-use crate::lookups::cluster;
 use crate::lookups::ids::{find_logged, url_segment};
 use crate::lookups::jobs::{run_id, run_path};
 use crate::output::terminal;
@@ -85,10 +83,7 @@ impl Session {
         options: &ExecOptions,
     ) -> anyhow::Result<Self> {
         let ExecOptions { user, workdir, env, detach, attach, processes, port: _ } = options;
-        if *options != ExecOptions::default() {
-            // Older masters would ignore the options.
-            cluster::require_0_5(master, "these options").await?;
-        }
+
         let path = path(task, command, streams.has_terminal.then(terminal_size), streams.has_input);
         let mut path = format!("{path}&detach={detach}&attach={attach}&processes={processes}");
         for (key, values) in [("user", user.as_slice()), ("workdir", workdir.as_slice()), ("env", env)] {
@@ -208,7 +203,7 @@ pub async fn running_tasks(
         }
         None => {
             let TaskList { mut tasks } = get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?;
-            tasks.cold_sort_by_key(|task| {
+            tasks.sort_by_key(|task| {
                 let passed = task.health_check_results.iter().filter(|result| result.alive).count();
                 (task.agent_silent_seconds.is_some(), task.primary != Some(true), std::cmp::Reverse(passed))
             });

@@ -20,13 +20,13 @@ use crate::args::LogFile;
 use crate::output::transfer_progress::TransferProgress;
 
 /// Why an output with a gap is incomplete.
-pub const CUT_REASON: &str =
+pub(crate) const CUT_REASON: &str =
     "only its end was kept, because all of it did not fit the group's --max-results or the agent's disk";
 /// More than a log and its rotated part hold. A larger output is from a recording, which has no gaps.
 const LOG_BYTES_MAX: u64 = 32 << 20;
 
 /// A local copy of the output of a task.
-pub struct FetchedOutput {
+pub(crate) struct FetchedOutput {
     /// Has `stdout` and `stderr`. An empty one may be missing.
     directory: TempDir,
     /// Whether a part is missing for good.

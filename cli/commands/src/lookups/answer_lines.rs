@@ -22,7 +22,7 @@ pub enum Heard {
     Silence,
 }
 
-pub struct AnswerLines {
+pub(crate) struct AnswerLines {
     /// `None` after its end.
     body: Option<BodyStream>,
     unread: Vec<u8>,

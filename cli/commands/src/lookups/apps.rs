@@ -19,7 +19,7 @@ pub fn is_deploying(app: &ListedApp) -> bool {
 }
 
 /// Refuses the id of the root group: its path is also the path of the list of apps.
-pub fn require_app(id: &str) -> anyhow::Result<()> {
+pub(crate) fn require_app(id: &str) -> anyhow::Result<()> {
     ensure!(!id.trim_matches('/').is_empty(), "name an app, such as /shop/web: / is the group of all apps");
     Ok(())
 }
@@ -31,17 +31,17 @@ pub fn with_data(apps: &[ListedApp]) -> Vec<String> {
 }
 
 /// Whether one of these volumes is persistent.
-pub fn has_persistent(volumes: &Value) -> bool {
+pub(crate) fn has_persistent(volumes: &Value) -> bool {
     volumes.as_array().into_iter().flatten().any(|volume| volume["persistent"].is_object())
 }
 
 /// Returns the end of a query that has the data of removed apps and jobs deleted, and not set aside.
-pub fn wipe_parameter(wipe: bool) -> &'static str {
+pub(crate) fn wipe_parameter(wipe: bool) -> &'static str {
     if wipe { "&wipe=true" } else { "" }
 }
 
 /// Refuses to remove apps or jobs with persistent volumes unless `wipe` is set: their data is deleted with them.
-pub fn require_wipe(with_data: &[String], wipe: bool) -> anyhow::Result<()> {
+pub(crate) fn require_wipe(with_data: &[String], wipe: bool) -> anyhow::Result<()> {
     let app = match with_data {
         // The id of a job has no slash.
         [app] if app.starts_with('/') => app.as_str(),
@@ -62,7 +62,7 @@ pub fn below(group: &str) -> String {
 }
 
 /// Asks for an app, or for what belongs to it. If there is no such app, the error says what else has the id.
-pub async fn get_of_app<T: DeserializeOwned>(
+pub(crate) async fn get_of_app<T: DeserializeOwned>(
     master: &MasterClient,
     id: &str,
     path: &str,
@@ -84,7 +84,11 @@ pub async fn get_of_app<T: DeserializeOwned>(
 }
 
 /// Adds to the error for an app that does not exist which one was probably meant.
-pub async fn with_similar_app(master: &MasterClient, id: &str, mut error: ClientError) -> anyhow::Error {
+pub(crate) async fn with_similar_app(
+    master: &MasterClient,
+    id: &str,
+    mut error: ClientError,
+) -> anyhow::Error {
     // It may be the id of a task, for which the caller looks.
     if is_short(id) {
         return error.into();
@@ -102,7 +106,7 @@ pub async fn with_similar_app(master: &MasterClient, id: &str, mut error: Client
 /// The error for the id of a group in the place of the id of an app.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} is a group: `clusterctl status {0}` lists the apps in it; name one of them")]
-pub struct IsGroup(String);
+pub(crate) struct IsGroup(String);
 
 pub async fn exists(master: &MasterClient, path: &str) -> bool {
     master.get_optional::<Value>(path).await.is_ok_and(|found| found.is_some())
@@ -114,7 +118,7 @@ pub fn is_missing(error: &anyhow::Error) -> bool {
 }
 
 /// Returns the path of the status of an app.
-pub fn status_path(app: &str) -> String {
+pub(crate) fn status_path(app: &str) -> String {
     format!("/v1/status/{}", app.trim_matches('/'))
 }
 

@@ -14,8 +14,8 @@ use crate::output::terminal;
 pub const POLL: Duration = Duration::from_millis(200);
 
 /// Waits for the queued backups of a volume or a group that is about to be deleted, and fails if one of them does.
-pub async fn await_queued(master: &MasterClient, path: &str) -> anyhow::Result<()> {
-    // A master of 0.4 lacks the route.
+pub(crate) async fn await_queued(master: &MasterClient, path: &str) -> anyhow::Result<()> {
+    // The caller's token may not allow the list.
     let Ok(mut status) = master.get::<BackupStatus>("/v1/backups").await else { return Ok(()) };
     let mut queued = status.subjects.clone();
     queued.retain(|subject| {
@@ -39,7 +39,7 @@ pub async fn await_queued(master: &MasterClient, path: &str) -> anyhow::Result<(
 }
 
 /// Returns the line about backups in `clusterctl status`.
-pub fn summary_line(summary: &BackupSummary, now: Timestamp) -> String {
+pub(crate) fn summary_line(summary: &BackupSummary, now: Timestamp) -> String {
     let last = match summary.succeeded_at {
         _ if !summary.enabled => "off".to_owned(),
         None => "none yet".to_owned(),

@@ -4,7 +4,7 @@ use api::{AppOutline, DeploymentInfo, QueueItem, QueueList, WaitInfo, WaitKind};
 use client::{ClientError, MasterClient};
 
 /// An app whose tasks wait to be started.
-pub type QueuedApp = QueueItem<AppOutline>;
+pub(crate) type QueuedApp = QueueItem<AppOutline>;
 
 /// Returns the deployments that run or wait.
 pub async fn running_deployments(master: &MasterClient) -> Result<Vec<DeploymentInfo>, ClientError> {
@@ -18,14 +18,14 @@ pub fn created_apps(deployment: &DeploymentInfo) -> Vec<String> {
 }
 
 /// Returns the failure for which a deployment has stopped until a person decides, as the deployment lists it among its waits.
-pub fn stopping_failure(deployment: &DeploymentInfo) -> Option<&WaitInfo> {
+pub(crate) fn stopping_failure(deployment: &DeploymentInfo) -> Option<&WaitInfo> {
     deployment.waits.iter().flatten().find(|wait| wait.cause() == WaitKind::Failure && wait.needs_person)
 }
 
 /// Path of the launch queue, including the agents that could not take a task and what they lacked.
-pub const QUEUE_PATH: &str = "/v2/queue?embed=lastUnusedOffers&embed=lastUnusedOffers.detail";
+pub(crate) const QUEUE_PATH: &str = "/v2/queue?embed=lastUnusedOffers&embed=lastUnusedOffers.detail";
 
 /// Returns the items of the launch queue: apps whose tasks wait to be started.
-pub async fn queue_items(master: &MasterClient) -> anyhow::Result<Vec<QueuedApp>> {
+pub(crate) async fn queue_items(master: &MasterClient) -> anyhow::Result<Vec<QueuedApp>> {
     Ok(master.get::<QueueList<AppOutline>>(QUEUE_PATH).await?.queue)
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context;
-use base::cold::ColdCollect;
 use client::BodyStream;
 use futures_util::StreamExt;
 use serde_json::Value;
@@ -23,7 +22,7 @@ const APPS_NAMED_MAX: usize = 3;
 
 /// Parses an event stream and prints its events.
 #[derive(Default)]
-pub struct EventReader {
+pub(crate) struct EventReader {
     output: Output,
     pending: Vec<u8>,
     /// `id:` field of the event that is being read.
@@ -110,7 +109,7 @@ fn short_fields(event: &Value) -> String {
     let id = plan["id"].as_str().filter(|_| event["id"].is_null()).map(|id| format!("id={id}"));
     let steps = plan["steps"].as_array().into_iter().flatten();
     let actions = steps.flat_map(|step| step["actions"].as_array().into_iter().flatten());
-    let apps: BTreeSet<&str> = actions.filter_map(|action| action["app"].as_str()).cold_collect();
+    let apps: BTreeSet<&str> = actions.filter_map(|action| action["app"].as_str()).collect();
     let more = (apps.len() > APPS_NAMED_MAX).then_some("...");
     let named: Vec<&str> = apps.into_iter().take(APPS_NAMED_MAX).chain(more).collect();
     let apps = (!named.is_empty()).then(|| format!("apps={}", named.join(",")));

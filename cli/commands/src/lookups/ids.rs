@@ -16,7 +16,9 @@ const SHORT_CHARS: usize = 8;
 
 /// Encodes a name for the path of a URL.
 pub fn url_segment(name: &str) -> String {
-    form_urlencoded::byte_serialize(name.as_bytes()).collect()
+    let encoded: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
+    // With an encoded slash, which masters ignore at the end, nobody resolves the dots.
+    if base::ids::is_only_dots(name) { encoded + "%2F" } else { encoded }
 }
 
 /// Returns the part of a task id that differs between the instances of an app; other texts as they are.
@@ -25,7 +27,7 @@ pub fn short_task(task: &str) -> String {
 }
 
 /// Returns the short id of a task, followed by its name if it is a member.
-pub fn task_name(id: &str, member: Option<&str>) -> String {
+pub(crate) fn task_name(id: &str, member: Option<&str>) -> String {
     let id = short_task(id);
     match member {
         Some(member) => format!("{id} ({member})"),
@@ -39,7 +41,7 @@ pub fn short_deployment(id: &str) -> String {
 }
 
 /// Returns the last part of an agent's id, which differs between the agents of a cluster: `S4`.
-pub fn short_agent(id: &str) -> &str {
+pub(crate) fn short_agent(id: &str) -> &str {
     id.rsplit_once('-').filter(|(_, number)| number.starts_with('S')).map_or(id, |(_, number)| number)
 }
 
@@ -62,7 +64,7 @@ pub async fn find_task(master: &MasterClient, id: &str) -> anyhow::Result<String
 }
 
 /// Returns the id of an app as it is, or the whole id of a task, which may be given in its short form.
-pub async fn find_app_or_task(master: &MasterClient, id: &str) -> anyhow::Result<String> {
+pub(crate) async fn find_app_or_task(master: &MasterClient, id: &str) -> anyhow::Result<String> {
     if !is_short(id) || is_app(master, id).await? {
         return Ok(id.to_owned());
     }
@@ -71,7 +73,7 @@ pub async fn find_app_or_task(master: &MasterClient, id: &str) -> anyhow::Result
 
 /// Returns the id of the app, the task or the run that a user means. The id of a job stands for its last run, unless an app has the
 /// same id.
-pub async fn find_logged(master: &MasterClient, id: &str) -> anyhow::Result<String> {
+pub(crate) async fn find_logged(master: &MasterClient, id: &str) -> anyhow::Result<String> {
     let id = find_app_or_task(master, id).await?;
     if id.starts_with(|first: char| first.is_ascii_digit())
         && let Some((run, Some(index))) = run_numbered(master, &id).await?
@@ -117,7 +119,7 @@ async fn find_short(master: &MasterClient, short: &str) -> anyhow::Result<Option
 }
 
 /// Returns the whole id of a deployment, which may be given in its short form.
-pub async fn find_deployment(master: &MasterClient, id: &str) -> anyhow::Result<String> {
+pub(crate) async fn find_deployment(master: &MasterClient, id: &str) -> anyhow::Result<String> {
     if id.parse::<Uuid>().is_ok() {
         return Ok(id.to_owned());
     }

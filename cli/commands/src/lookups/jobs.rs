@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use api::{CallerInfo, JobInfo, JobQueue, QueuedRun, RunDetails, RunSummary, RunTaskInfo, ScheduleInfo};
-use base::cold::ColdSort;
 use base::ids::{JobId, RunId};
 use base::time::Timestamp;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
 use slurm::rows::rows_of;
 use slurm::values::SlurmId;
+use system::shell::quote;
 
 use crate::args::RunArgs;
-use crate::host::shell::quote;
 use crate::output::table::time_until;
 
 /// Returns the runs that wait for a reason, by their ids.
@@ -38,7 +37,10 @@ pub fn run_id(text: &str) -> Option<RunId> {
 
 /// Finds the run with a number, as `squeue` shows it, and for `12_3` or the number of an index also that index. A job with such an
 /// id goes first.
-pub async fn run_numbered(master: &MasterClient, text: &str) -> anyhow::Result<Option<(RunId, Option<u32>)>> {
+pub(crate) async fn run_numbered(
+    master: &MasterClient,
+    text: &str,
+) -> anyhow::Result<Option<(RunId, Option<u32>)>> {
     let Ok(id) = text.parse::<SlurmId>() else { return Ok(None) };
     if run_id(&format!("job/{text}")).is_some() || find_job(master, text).await.is_ok_and(|job| job.is_some())
     {
@@ -58,7 +60,7 @@ pub async fn run_numbered(master: &MasterClient, text: &str) -> anyhow::Result<O
 }
 
 /// Finds the run with this number, or with this name, which is its `id` in JSON and lacks the job.
-pub async fn run_named(master: &MasterClient, name: &str) -> anyhow::Result<Option<RunId>> {
+pub(crate) async fn run_named(master: &MasterClient, name: &str) -> anyhow::Result<Option<RunId>> {
     if let Some((run, index)) = run_numbered(master, name).await? {
         ensure!(index.is_none(), "{name} is one index of {run}, and this command takes the whole run");
         return Ok(Some(run));
@@ -72,18 +74,18 @@ pub async fn run_named(master: &MasterClient, name: &str) -> anyhow::Result<Opti
 }
 
 /// Returns the line that says what a run is to its submitter, such as `job 12: train`.
-pub fn run_title(number: Option<u64>, description: Option<&str>) -> String {
+pub(crate) fn run_title(number: Option<u64>, description: Option<&str>) -> String {
     let name = format!("{:.100}", description.and_then(|text| text.lines().next()).unwrap_or_default());
     number.map_or(name.clone(), |number| format!("job {number}: {name}"))
 }
 
 /// Returns the REST path of a run.
-pub fn run_path(run: &RunId) -> String {
+pub(crate) fn run_path(run: &RunId) -> String {
     format!("/v1/jobs/{}/runs/{}", run.job, run.name())
 }
 
 /// Returns a job with its active and ended runs. `None` if there is none with this id.
-pub async fn find_job(master: &MasterClient, id: &str) -> anyhow::Result<Option<JobInfo>> {
+pub(crate) async fn find_job(master: &MasterClient, id: &str) -> anyhow::Result<Option<JobInfo>> {
     if JobId::parse(id).is_err() {
         return Ok(None);
     }
@@ -91,7 +93,7 @@ pub async fn find_job(master: &MasterClient, id: &str) -> anyhow::Result<Option<
 }
 
 /// Like [`find_job`], but with only the caller's runs if the job has any and is started by hand. Colleagues may have chosen the same name.
-pub async fn find_own_job(master: &MasterClient, id: &str) -> anyhow::Result<Option<JobInfo>> {
+pub(crate) async fn find_own_job(master: &MasterClient, id: &str) -> anyhow::Result<Option<JobInfo>> {
     let Some(mut job) = find_job(master, id).await? else { return Ok(None) };
     let runs = Vec::from_iter(runs_left(&job, false).cloned().chain(ended_runs(&job)));
     let starts_by_itself = !job.schedules.is_empty() || !job.dependencies.is_empty();
@@ -116,7 +118,7 @@ pub async fn find_own_job(master: &MasterClient, id: &str) -> anyhow::Result<Opt
 
 /// Returns the runs of a job that have no result yet or, with `have_result`, the runs that have a result and are left on a lost
 /// agent.
-pub fn runs_left(job: &JobInfo, have_result: bool) -> impl Iterator<Item = &RunDetails> {
+pub(crate) fn runs_left(job: &JobInfo, have_result: bool) -> impl Iterator<Item = &RunDetails> {
     job.active_runs.iter().flatten().filter(move |run| run.completed_at.is_some() == have_result)
 }
 
@@ -145,7 +147,7 @@ pub fn ended_runs(job: &JobInfo) -> Vec<RunDetails> {
         ..RunDetails::default()
     });
     let mut ended: Vec<RunDetails> = finished.chain(runs_left(job, true).cloned()).collect();
-    ended.cold_sort_by_key(|run| std::cmp::Reverse(run.completed_at));
+    ended.sort_by_key(|run| std::cmp::Reverse(run.completed_at));
     ended
 }
 
@@ -161,7 +163,7 @@ pub async fn last_run(master: &MasterClient, job: &str) -> anyhow::Result<Option
 }
 
 /// Returns the ended runs of a job that came before this one, the latest first.
-pub async fn runs_before(master: &MasterClient, run: &RunId) -> anyhow::Result<Vec<RunId>> {
+pub(crate) async fn runs_before(master: &MasterClient, run: &RunId) -> anyhow::Result<Vec<RunId>> {
     let job = find_job(master, run.job.as_str()).await?;
     let mut ended = job.as_ref().map(ended_runs).unwrap_or_default();
     // Like the masters, when they choose the run that another one continues.
@@ -180,7 +182,7 @@ pub fn is_enabled(schedule: &ScheduleInfo) -> bool {
 }
 
 /// Says that a job has not run yet, and when it does.
-pub fn not_run_text(job: &JobInfo, now: Timestamp) -> String {
+pub(crate) fn not_run_text(job: &JobInfo, now: Timestamp) -> String {
     let next =
         match job.schedules.first().filter(|first| is_enabled(first)).and_then(|first| first.next_run_at) {
             Some(next) => format!("; its next run begins {}", time_until(Some(next.0), now)),
@@ -196,7 +198,7 @@ pub fn is_job(document: &Value) -> bool {
 
 /// Adds the resources that a job does not name. The masters require them, as Metronome does. Refuses what has no `run`, such
 /// as an app.
-pub fn complete_job(mut job: Value, file: &str) -> anyhow::Result<Value> {
+pub(crate) fn complete_job(mut job: Value, file: &str) -> anyhow::Result<Value> {
     let run = job.get_mut("run").and_then(Value::as_object_mut).with_context(|| {
         let (name, file) = (crate::host::text_file::shown_name(file), quote(file));
         format!("{name} is not a job, which has an object `run`. For an app: clusterctl deploy {file}")

@@ -17,7 +17,7 @@ const SETUP_MAX: Duration = Duration::from_secs(15);
 const SETUP_STEP: Duration = Duration::from_millis(200);
 
 /// Returns the status once every machine is ready or has a problem.
-pub async fn after_setup(master: &MasterClient) -> anyhow::Result<Value> {
+pub(crate) async fn after_setup(master: &MasterClient) -> anyhow::Result<Value> {
     let deadline = Instant::now() + SETUP_MAX;
     loop {
         let answer = master.get(PATH).await?;

@@ -6,7 +6,7 @@ use client::MasterClient;
 use crate::output::terminal;
 
 /// Returns the numbered steps, as `status` ends with them.
-pub fn step_lines(steps: &[String]) -> Vec<String> {
+pub(crate) fn step_lines(steps: &[String]) -> Vec<String> {
     if steps.is_empty() {
         return Vec::new();
     }
@@ -24,7 +24,7 @@ pub async fn next_step(master: &MasterClient) -> Option<String> {
 }
 
 /// Prints that sentence, after a command that may have been a step.
-pub async fn print_next_step(master: &MasterClient) {
+pub(crate) async fn print_next_step(master: &MasterClient) {
     if let Some(step) = next_step(master).await {
         terminal::print_error(&step);
     }

@@ -11,7 +11,7 @@ use crate::args::{RED, YELLOW};
 use crate::output::table::{paint, table, text, time_until};
 use crate::output::terminal;
 
-pub const NO_INGRESS: &str = "no connected agent runs an ingress; start one with --ingress. The ingress of a stopped agent keeps its last routes";
+pub(crate) const NO_INGRESS: &str = "no connected agent runs an ingress; start one with --ingress. The ingress of a stopped agent keeps its last routes";
 
 /// Number of backends that are named below a route, so that they fit one line.
 const BACKENDS_SHOWN: usize = 3;
@@ -19,12 +19,12 @@ const BACKENDS_SHOWN: usize = 3;
 /// Number of URLs that a deployment prints, so that its result stays on the screen.
 const URLS_SHOWN: usize = 20;
 
-pub fn routes_path(id: &str) -> String {
+pub(crate) fn routes_path(id: &str) -> String {
     format!("/v1/routes?id={}", url_segment(id))
 }
 
 /// Lists the apps and groups under maintenance. The status is worth showing without them, so errors are ignored.
-pub async fn maintenance_lines(master: &MasterClient) -> Vec<String> {
+pub(crate) async fn maintenance_lines(master: &MasterClient) -> Vec<String> {
     let line =
         |id: &String| format!("{}: {id}; {}", paint(YELLOW, "under maintenance"), maintenance_effect(id));
     routes_now(master, "/").await.maintenance.iter().map(line).collect()
@@ -39,12 +39,12 @@ fn maintenance_effect(id: &str) -> String {
     format!("visitors get 503 until `clusterctl maintenance-mode disable {id}`")
 }
 
-pub fn maintenance_note(route: &RouteInfo) -> Option<String> {
+pub(crate) fn maintenance_note(route: &RouteInfo) -> Option<String> {
     route.maintenance.as_deref().filter(|_| route.redirect.is_none()).map(maintenance_effect)
 }
 
 /// Formats routes as a table, with their backends and problems below each.
-pub fn route_lines(routes: &[RouteInfo], now: Timestamp) -> Vec<String> {
+pub(crate) fn route_lines(routes: &[RouteInfo], now: Timestamp) -> Vec<String> {
     let mut rows = table(&["URL", "APP", "BACKENDS", "CERTIFICATE"]);
     let mut unsaid = urls_by_note(routes);
     for route in routes {
@@ -106,7 +106,7 @@ fn urls_by_note(routes: &[RouteInfo]) -> BTreeMap<String, Vec<&str>> {
 }
 
 /// Prints the URLs of apps that were deployed, after what keeps them from working. `apps` are absolute ids.
-pub async fn print_urls(master: &MasterClient, apps: &[String]) {
+pub(crate) async fn print_urls(master: &MasterClient, apps: &[String]) {
     let id = if let [only] = apps { only.as_str() } else { "/" };
     // The deployment has succeeded, whether or not the masters answer now or know routes.
     let mut list = routes_now(master, id).await;

@@ -28,7 +28,7 @@ pub fn role(is_primary: Option<bool>) -> &'static str {
 }
 
 /// Returns the note for a task whose app has no primary; empty for any other.
-pub fn primary_note(failure: Option<&str>) -> String {
+pub(crate) fn primary_note(failure: Option<&str>) -> String {
     failure.map(|failure| format!("its primary check fails: {failure}")).unwrap_or_default()
 }
 
@@ -42,7 +42,7 @@ pub fn ports(ports: &[u16]) -> String {
 }
 
 /// Says how the runs of an app with a schedule stand.
-pub fn scheduled_state(runs: &api::ScheduledRunsInfo, now: Timestamp) -> String {
+pub(crate) fn scheduled_state(runs: &api::ScheduledRunsInfo, now: Timestamp) -> String {
     let age = crate::output::table::age;
     let present = match (runs.due_since, runs.next_at) {
         (Some(since), _) => format!("running for {}", age(since, now)),

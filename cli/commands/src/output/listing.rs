@@ -77,7 +77,7 @@ pub fn take_field(mut answer: Value, name: &str) -> Value {
 }
 
 /// Reads a listing. Without a leader it is what one master knows, and incomplete.
-pub async fn read_known(
+pub(crate) async fn read_known(
     master: &MasterClient,
     list: &impl AsyncFn() -> anyhow::Result<Listing>,
 ) -> anyhow::Result<Listing> {

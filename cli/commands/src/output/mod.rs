@@ -1,6 +1,7 @@
 //! What the program prints: lines on a terminal, tables and questions.
 
 pub(crate) mod cells;
+pub(crate) mod firewall;
 pub(crate) mod listing;
 pub(crate) mod question;
 pub mod standing;

@@ -5,6 +5,7 @@
 use anstyle::Style;
 use base::time::Timestamp;
 use serde_json::Value;
+use unicode_width::UnicodeWidthChar;
 
 use super::terminal::{self, INDENT, visible_width};
 use crate::args::Output;
@@ -49,7 +50,7 @@ impl Table {
     }
 
     /// Adds a line below the last row, unless it is empty.
-    pub fn add_note(&mut self, note: &str) {
+    pub(crate) fn add_note(&mut self, note: &str) {
         if !note.is_empty() {
             self.notes.push((self.rows.len() - 1, terminal::printable(note)));
         }
@@ -144,8 +145,9 @@ fn cut(cell: &str, width: usize) -> String {
             is_colour = c != 'm';
             continue;
         }
-        visible += 1;
-        if visible <= width {
+        let before = visible;
+        visible += c.width().unwrap_or(0);
+        if before < width {
             text.push(if visible < width { c } else { '…' });
         }
     }
@@ -153,13 +155,13 @@ fn cut(cell: &str, width: usize) -> String {
 }
 
 /// Prints JSON for programs.
-pub fn print_json(value: &Value) -> anyhow::Result<()> {
+pub(crate) fn print_json(value: &Value) -> anyhow::Result<()> {
     terminal::print_json(&serde_json::to_string_pretty(value)?);
     Ok(())
 }
 
 /// Prints that something is done: a line for people, an object for programs.
-pub fn print_done(output: Output, message: &str) -> anyhow::Result<()> {
+pub(crate) fn print_done(output: Output, message: &str) -> anyhow::Result<()> {
     if output == Output::Json {
         return print_json(&serde_json::json!({"message": message}));
     }
@@ -168,7 +170,7 @@ pub fn print_done(output: Output, message: &str) -> anyhow::Result<()> {
 }
 
 /// Puts a text into a style.
-pub fn paint(style: Style, text: &str) -> String {
+pub(crate) fn paint(style: Style, text: &str) -> String {
     format!("{}{text}{}", style.render(), style.render_reset())
 }
 
@@ -198,7 +200,7 @@ pub fn time_until(then: Option<Timestamp>, now: Timestamp) -> String {
 }
 
 /// Formats a duration in one unit, as [`age`] does.
-pub fn in_one_unit(millis: u64) -> String {
+pub(crate) fn in_one_unit(millis: u64) -> String {
     match millis / 1_000 {
         seconds @ 0..120 => format!("{seconds}s"),
         seconds @ 120..7_200 => format!("{}m", seconds / 60),

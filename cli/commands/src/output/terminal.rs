@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::fstat;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcgetwinsize, tcsetattr};
 use spec::wire::exec::TerminalSize;
+use unicode_width::UnicodeWidthStr;
 
 use crate::limits::TEXT_FILE_BYTES_MAX;
 
@@ -17,7 +18,7 @@ use crate::limits::TEXT_FILE_BYTES_MAX;
 const OWN_STYLES: [&str; 5] = ["\u{1b}[0m", "\u{1b}[1m", "\u{1b}[31m", "\u{1b}[32m", "\u{1b}[33m"];
 
 /// Spaces before notes, and before the further lines of a text that is broken.
-pub const INDENT: &str = "  ";
+pub(crate) const INDENT: &str = "  ";
 
 /// Prints a line for people to standard output.
 pub fn print(line: &str) {
@@ -30,7 +31,7 @@ static IS_LINE_OPEN: AtomicBool = AtomicBool::new(false);
 
 /// Has the next message begin a new line if this output of a task, which was written to standard output or standard error, has no
 /// line break at its end.
-pub fn record_output(text: &[u8], is_error: bool) {
+pub(crate) fn record_output(text: &[u8], is_error: bool) {
     let file = |output: BorrowedFd<'_>| fstat(output).map(|file| (file.st_dev, file.st_ino)).ok();
     let is_beside = || is_error || file(rustix::stdio::stdout()) == file(rustix::stdio::stderr());
     if let Some(last) = text.last() {
@@ -58,7 +59,7 @@ pub fn print_styled_error(text: &str) {
 }
 
 /// Prints JSON for programs to standard output.
-pub fn print_json(text: &str) {
+pub(crate) fn print_json(text: &str) {
     anstream::println!("{}", escape_json(text));
 }
 
@@ -75,7 +76,7 @@ fn width_of(output: impl AsFd) -> Option<usize> {
 }
 
 /// Breaks a text for standard error between words. `column` is where the text begins in its first line.
-pub fn broken_for_stderr(text: &str, column: usize) -> String {
+pub(crate) fn broken_for_stderr(text: &str, column: usize) -> String {
     broken(text, column, width_of(rustix::stdio::stderr()))
 }
 
@@ -130,7 +131,7 @@ pub fn size() -> Option<TerminalSize> {
 }
 
 /// Reads a value to its end, which a wrong file or a pipe may never reach.
-pub fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
+pub(crate) fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
     let mut value = Vec::new();
     if input.take(TEXT_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut value)? > TEXT_FILE_BYTES_MAX {
         return Err(io::Error::other(format!("the input is larger than {} MiB", TEXT_FILE_BYTES_MAX >> 20)));
@@ -139,7 +140,7 @@ pub fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// Reads a line from the terminal without showing it, or standard input to its end if it is no terminal.
-pub fn read_hidden(prompt: &str) -> io::Result<Vec<u8>> {
+pub(crate) fn read_hidden(prompt: &str) -> io::Result<Vec<u8>> {
     let (mut input, mut value) = (io::stdin().lock(), Vec::new());
     if !input.is_terminal() {
         return read_bounded(input);
@@ -160,7 +161,7 @@ pub fn read_hidden(prompt: &str) -> io::Result<Vec<u8>> {
 
 /// Prints lines for people from the top of the terminal, in place of what it shows. Lines that do not fit are left
 /// out.
-pub fn redraw(lines: &[String]) {
+pub(crate) fn redraw(lines: &[String]) {
     let size = size().unwrap_or(TerminalSize { width: 80, height: 24 });
     print!("\u{1b}[H");
     for (line, rows) in fitting(lines, size) {
@@ -186,9 +187,9 @@ fn fitting(lines: &[String], size: TerminalSize) -> Vec<(String, usize)> {
     shown
 }
 
-/// Counts the visible characters of a text; colour sequences have no width.
-pub fn visible_width(text: &str) -> usize {
-    anstream::adapter::strip_str(text).map(|part| part.chars().count()).sum()
+/// Returns how many columns a text takes. Colour sequences take none.
+pub(crate) fn visible_width(text: &str) -> usize {
+    anstream::adapter::strip_str(text).map(UnicodeWidthStr::width).sum()
 }
 
 /// Escapes the control characters of a line, except the colours that the verbs themselves use.
@@ -199,12 +200,12 @@ pub fn printable(line: &str) -> String {
 }
 
 /// Escapes a line of a task's log for a terminal; colours and carriage returns stay, as in `less -R`.
-pub fn printable_log_line(line: &str) -> String {
+pub(crate) fn printable_log_line(line: &str) -> String {
     escape(line, |rest| if rest.starts_with('\r') { 1 } else { colour_length(rest) })
 }
 
 /// Escapes the control characters that JSON allows in strings. The JSON value stays the same.
-pub fn escape_json(text: &str) -> String {
+pub(crate) fn escape_json(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -273,6 +274,11 @@ mod tests {
 
     /// An OSC 52 sequence, which makes a terminal write its clipboard.
     const CLIPBOARD: &str = "\u{1b}]52;c;cm0gLXJmIC8=\u{7}";
+
+    #[test]
+    fn a_wide_character_takes_two_columns_and_an_accent_none() {
+        assert_eq!(["日本", "e\u{301}", "\u{1b}[31ma\u{1b}[0m"].map(visible_width), [4, 1, 1]);
+    }
 
     #[test]
     fn control_characters_are_shown_as_escapes() {

@@ -28,7 +28,7 @@ impl TransferProgress {
     }
 
     /// Sets the number of bytes to transfer.
-    pub fn set_total(&self, bytes: u64) {
+    pub(crate) fn set_total(&self, bytes: u64) {
         if self.0.length().is_none() {
             self.0.set_style(style(WITH_TOTAL));
         }

@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use super::machine::Machine;
 use crate::host::release;
 
-pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Takes the path and the hash. The file gets its name only when it is complete and runs.
 const UPLOAD: &str = r#"umask 022; mkdir -p "${1%/*}"; rm -f "$1".part*; part=$1.part$$; trap 'rm -f "$part"' EXIT
@@ -28,7 +28,7 @@ pub struct Binary {
 
 impl Binary {
     /// Returns the binaries that these machines need, by architecture.
-    pub fn for_machines<'a>(
+    pub(crate) fn for_machines<'a>(
         machines: impl IntoIterator<Item = &'a Machine>,
         given: Option<&Path>,
         version: &str,
@@ -70,7 +70,7 @@ impl Binary {
         Ok(Self { glibc: needed_glibc(&content), content, hash })
     }
 
-    pub fn is_at(&self, machine: &Machine, path: &str) -> anyhow::Result<bool> {
+    pub(crate) fn is_at(&self, machine: &Machine, path: &str) -> anyhow::Result<bool> {
         let script = r#"[ "$(stat -Lc %s "$1")" != "$2" ] || sha256sum "$1""#;
         Ok(machine.ssh.run(script, &[path, &self.content.len().to_string()])?.starts_with(&self.hash))
     }
@@ -86,7 +86,7 @@ impl Binary {
 }
 
 /// Returns the newest minor version of glibc 2 that a 64-bit ELF program asks for, or `None` if it loads no library.
-pub fn needed_glibc(program: &[u8]) -> Option<u32> {
+pub(crate) fn needed_glibc(program: &[u8]) -> Option<u32> {
     /// `PT_INTERP`: the type of the segment that names the dynamic linker.
     const LINKER_SEGMENT: usize = 3;
 

@@ -2,26 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, bail, ensure};
 use api::{MachineInfo, MachineList, MachineState, NetworkStatus, RouteList};
-use base::cold::ColdCollect;
-use spec::wire::is_public_ip;
+use parking_lot::Mutex;
+use system::shell::quote;
 
 use super::cluster::current_context;
 use super::firewall;
 use super::layout::Firewall;
 use super::machine::{Machine, for_each};
-use super::upgrade_plan::{ClusterView, is_connected};
+use super::upgrade_plan::{ClusterView, FIREWALL_LEVEL, is_connected};
 use super::{NEEDS_ROOT, addresses_in, require_consent};
 use crate::args::ClientArgs;
-use crate::host::shell::quote;
 use crate::host::ssh::SshAddress;
 use crate::output::terminal;
 
 /// Those of an agent, unless its settings have others: for transfers, and the ends of the range for tasks.
-pub const AGENT_PORTS: [u16; 3] = [5052, 31_000, 32_000];
+pub(crate) const AGENT_PORTS: [u16; 3] = [5052, 31_000, 32_000];
 
 /// A machine as the others have to reach it.
 #[derive(Clone)]
@@ -30,7 +28,9 @@ pub struct Node<'a> {
     pub machine: Option<&'a Machine>,
     pub ip: IpAddr,
     pub tcp: Vec<u16>,
-    /// The port of a name server that runs.
+    /// Further ports, which only the cluster's machines and private networks reach.
+    pub inner_tcp: Vec<u16>,
+    /// The port of a name server that runs, which is closed like these.
     pub dns: Option<u16>,
     pub has_ingress: bool,
     /// Pairs of which neither is examined are left out.
@@ -77,12 +77,13 @@ pub fn run(client: &ClientArgs, open_firewall: bool) -> anyhow::Result<()> {
         machine.report(&format!("volumes are on {system}{note}"));
     }
     note_published_ports(first, &machines)?;
+    show_open_ports(first, &view)?;
     terminal::announce("All checks have passed.");
     Ok(())
 }
 
 /// Checks installed machines, and their connections with the `others`.
-pub fn check_cluster(
+pub(crate) fn check_cluster(
     first: &Machine,
     examined: &[Machine],
     others: &[Machine],
@@ -122,21 +123,29 @@ pub fn check_cluster(
         }
         Ok(obstacles)
     };
-    clear(&nodes, probe()?, open_firewall, probe)?;
-    for node in nodes.iter().filter(|node| node.is_examined && is_public_ip(node.ip)) {
-        let Some(machine) = node.machine.filter(|machine| machine.facts.firewall.is_none()) else { continue };
-        let rules = firewall::first_rules(&machine.facts, &peers(&nodes, node), node.has_ingress);
-        machine.report(&format!(
-            "warning: the cluster's ports and DNS listen on the public address {}. Unless your provider filters them, run there: {rules}",
-            node.ip
-        ));
+    clear(&nodes, probe()?, open_firewall, probe)
+}
+
+/// Prints what everybody reaches. Fails if an agent can't close the rest.
+fn show_open_ports(first: &Machine, view: &ClusterView) -> anyhow::Result<()> {
+    for agent in &view.agents {
+        if let Some(condition) = agent.conditions.iter().find(|condition| condition.r#type == "firewall") {
+            bail!("{}: {}", agent.hostname, condition.message);
+        }
+    }
+    // Masters of 0.7 have no firewall.
+    if view.feature_level() >= Some(FIREWALL_LEVEL) {
+        let status = client::from_json(&first.clusterctl(&["-o", "json", "firewall"])?)?;
+        for line in crate::output::firewall::status_lines(status) {
+            terminal::announce(&line);
+        }
     }
     Ok(())
 }
 
 /// Adds the rules that no probe between the machines misses: for visitors of an ingress, and for the names that containers ask for.
 /// Without a person's consent it only prints them. Returns whether visitors can reach every ingress.
-pub fn open_local_ports(machines: &[Machine], is_agreed: bool) -> anyhow::Result<bool> {
+pub(crate) fn open_local_ports(machines: &[Machine], is_agreed: bool) -> anyhow::Result<bool> {
     let (mut changes, mut is_reachable) = (Vec::new(), true);
     for machine in machines.iter().filter(|machine| machine.facts.firewall.is_some()) {
         // The rules for the other machines may have opened some just now.
@@ -198,21 +207,22 @@ pub fn nodes<'a>(view: &ClusterView, examined: &'a [Machine], others: &'a [Machi
         let port = |address: &Option<String>| {
             address.as_ref()?.parse().ok().filter(|at: &SocketAddr| at.ip() == ip).map(|at| at.port())
         };
-        let mut tcp =
-            Vec::from_iter(master.iter().flat_map(|it| [&it.rpc, &it.http, &it.dns]).filter_map(port));
+        let mut tcp = Vec::from_iter(master.iter().flat_map(|it| [&it.rpc, &it.http]).filter_map(port));
+        let mut inner_tcp = Vec::from_iter(master.iter().filter_map(|it| port(&it.dns)));
         if let Some(agent) = &it.agent {
             tcp.extend(
                 machine
                     .map(|machine| machine.facts.transfer_port.unwrap_or(AGENT_PORTS[0]))
                     .filter(|port| *port != 0),
             );
-            tcp.extend(agent.ports.iter().take(1).flat_map(|range| [range.begin, range.end]));
+            inner_tcp.extend(agent.ports.iter().take(1).flat_map(|range| [range.begin, range.end]));
         }
         let has_ingress = machine.is_some_and(|machine| machine.facts.is_port_taken(None, 80));
         Some(Node {
             machine,
             ip,
             tcp,
+            inner_tcp,
             dns: master.and_then(|it| port(&it.dns)),
             has_ingress,
             is_examined: own.is_some(),
@@ -228,8 +238,12 @@ pub fn probe(nodes: &[Node<'_>]) -> anyhow::Result<Obstacles> {
         let Some(Machine { ssh, .. }) = from.machine else { return Ok(()) };
         let mut words = Vec::new();
         for to in nodes.iter().filter(|to| to.ip != from.ip && (from.is_examined || to.is_examined)) {
-            let ports =
-                to.tcp.iter().map(|port| ("tcp", port)).chain(to.dns.iter().map(|port| ("udp", port)));
+            let ports = to
+                .tcp
+                .iter()
+                .chain(&to.inner_tcp)
+                .map(|port| ("tcp", port))
+                .chain(to.dns.iter().map(|port| ("udp", port)));
             words.extend(
                 ports.flat_map(|(protocol, port)| [protocol.to_owned(), to.ip.to_string(), port.to_string()]),
             );
@@ -247,12 +261,12 @@ pub fn probe(nodes: &[Node<'_>]) -> anyhow::Result<Obstacles> {
         for (ip, ports) in closed {
             let ports =
                 Vec::from_iter(ports.iter().map(|(port, protocol)| format!("{port}{protocol}"))).join(", ");
-            let mut obstacles = obstacles.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut obstacles = obstacles.lock();
             obstacles.entry(ip).or_default().insert(format!("{ssh} cannot reach {ip} port {ports}"));
         }
         Ok(())
     })?;
-    Ok(obstacles.into_inner().unwrap_or_else(PoisonError::into_inner))
+    Ok(obstacles.into_inner())
 }
 
 fn peers(nodes: &[Node<'_>], of: &Node<'_>) -> Vec<IpAddr> {
@@ -260,7 +274,7 @@ fn peers(nodes: &[Node<'_>], of: &Node<'_>) -> Vec<IpAddr> {
 }
 
 fn describe(obstacles: &Obstacles) -> String {
-    Vec::from_iter(obstacles.values().flatten().map(String::as_str).cold_collect::<BTreeSet<_>>()).join("; ")
+    Vec::from_iter(obstacles.values().flatten().map(String::as_str).collect::<BTreeSet<_>>()).join("; ")
 }
 
 /// Succeeds if nothing is in the way, or once the firewalls that were in the way have their rules.
@@ -325,7 +339,7 @@ fn note_published_ports(first: &Machine, machines: &[Machine]) -> anyhow::Result
             .filter(|at: &SocketAddr| !at.ip().is_loopback())
             .map(|at| format!("{}/{protocol}", at.port()))
     };
-    for port in routes.iter().filter_map(|route| port(&route.url)).cold_collect::<BTreeSet<_>>() {
+    for port in routes.iter().filter_map(|route| port(&route.url)).collect::<BTreeSet<_>>() {
         for machine in machines.iter().filter(|machine| !machine.facts.allowed_ports.contains(&port)) {
             let rule = match machine.facts.firewall {
                 None => continue,

@@ -27,7 +27,7 @@ pub fn runtime() -> std::io::Result<Runtime> {
 }
 
 /// Returns the selected context, with the current machines if its cluster answers.
-pub fn current_context(client: &ClientArgs) -> anyhow::Result<Option<Context>> {
+pub(crate) fn current_context(client: &ClientArgs) -> anyhow::Result<Option<Context>> {
     let Some(saved) = contexts::selected(client)? else { return Ok(None) };
     Ok(Cluster::connect(client, true).ok().and_then(|cluster| cluster.context).or(Some(saved)))
 }
@@ -55,14 +55,14 @@ impl Cluster {
     }
 
     /// Prints the next step of a recovery. Returns `false` if there is none.
-    pub fn announce_next_step(&self) -> bool {
+    pub(crate) fn announce_next_step(&self) -> bool {
         let Some(step) = self.runtime.block_on(recovery::next_step(&self.master)) else { return false };
         terminal::announce(&terminal::printable(&step));
         true
     }
 
     /// Returns the user's SSH address of a machine, or else the cluster's.
-    pub fn ssh_of(&self, machine: &MachineInfo) -> Option<SshAddress> {
+    pub(crate) fn ssh_of(&self, machine: &MachineInfo) -> Option<SshAddress> {
         let own = self
             .context
             .iter()

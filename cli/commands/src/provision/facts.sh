@@ -29,7 +29,6 @@ elif firewall-cmd --state >/dev/null 2>&1; then
     firewall-cmd --list-all | sed 's/ (.*//' | grep -oE 'target: ACCEPT|\<https?\>|port="[0-9-]+" protocol="tcp"|[0-9-]+/tcp' |
         sed 's/^target.*/1-65535/; s/^http$/80/; s/^https$/443/; s/^port="\([^"]*\).*/\1/; s/^/rule /'
 fi
-sshd -T 2>/dev/null | sed -n 's/^port /ssh-port /p'
 data=$([ ! -e /etc/gantry/agent.conf ] || setting agent data-dir); data=${data:-/var/lib/gantry-agent}/volumes
 while [ ! -e "$data" ]; do data=$(dirname "$data"); done
 echo "volumes-on $(df --output=fstype "$data" 2>/dev/null | tail -n 1)"

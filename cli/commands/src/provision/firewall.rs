@@ -12,7 +12,7 @@ const TUNNEL: &str = "gantry-wg";
 const FORWARDING_DOCKER: u32 = 27;
 
 /// Whether containers there cannot be reached from other machines, whichever ports are open.
-pub fn blocks_containers(facts: &Facts) -> bool {
+pub(crate) fn blocks_containers(facts: &Facts) -> bool {
     facts.firewall == Some(Firewall::Firewalld { trusts_tunnel: false })
         && facts.docker_major.is_none_or(|major| major < FORWARDING_DOCKER)
 }
@@ -34,7 +34,7 @@ pub fn rules(firewall: Firewall, peers: &[IpAddr], has_ingress: bool) -> Vec<Str
 }
 
 /// Returns the command that lets visitors reach a machine's ingress, if its firewall has no rule for one of the ports.
-pub fn missing_ingress_rule(facts: &Facts) -> Option<String> {
+pub(crate) fn missing_ingress_rule(facts: &Facts) -> Option<String> {
     let firewall = facts.firewall?;
     let is_closed = |port: &&u16| !facts.ports_with_rules.iter().any(|ports| ports.contains(port));
     let closed: Vec<String> = facts.ingress_ports.iter().filter(is_closed).map(u16::to_string).collect();
@@ -50,15 +50,7 @@ pub fn missing_ingress_rule(facts: &Facts) -> Option<String> {
 }
 
 /// Returns the command that lets containers behind Docker's bridge resolve names, if they can't.
-pub fn missing_resolver_rule(facts: &Facts) -> Option<String> {
+pub(crate) fn missing_resolver_rule(facts: &Facts) -> Option<String> {
     let (Some(bridge), Some(_)) = (facts.closed_bridge, facts.agent) else { return None };
     Some(format!("ufw allow in on docker0 to {bridge} port 53 comment gantry"))
-}
-
-/// Returns a line that turns ufw on for a machine without a firewall, after it has allowed SSH.
-pub fn first_rules(facts: &Facts, peers: &[IpAddr], has_ingress: bool) -> String {
-    let ssh = if facts.ssh_ports.is_empty() { &[22][..] } else { &facts.ssh_ports };
-    let ssh = ssh.iter().map(|port| format!("ufw allow {port}/tcp"));
-    Vec::from_iter(ssh.chain(rules(Firewall::Ufw, peers, has_ingress)).chain(["ufw enable".to_owned()]))
-        .join(" && ")
 }

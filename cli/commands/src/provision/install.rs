@@ -321,6 +321,10 @@ impl Installation<'_> {
     fn nodes<'m>(&'m self, members: &[Member<'m>]) -> Vec<Node<'m>> {
         let mut nodes = check::nodes(&self.view, self.machines, self.others);
         nodes.retain(|node| node.machine.is_some() || Some(node.ip) != self.wishes.switched_off);
+        // Until it has joined, a machine with a public address is an outsider. The check after the installation tries these ports.
+        if members.iter().any(|member| spec::wire::is_public_ip(member.ip)) {
+            nodes.iter_mut().for_each(|node| (node.inner_tcp, node.dns) = Default::default());
+        }
         for Member { machine, ip, has_master } in members {
             let of_master = [self.wishes.ports.rpc_port, self.http_port(), self.wishes.ports.dns_port];
             let is_new = *has_master && machine.facts.master.is_none();
@@ -331,6 +335,7 @@ impl Installation<'_> {
                     machine: Some(machine),
                     ip: *ip,
                     tcp: tcp.chain(AGENT_PORTS).collect(),
+                    inner_tcp: Vec::new(),
                     dns: None,
                     has_ingress: !self.wishes.options.no_ingress,
                     is_examined: true,
@@ -426,11 +431,6 @@ impl Installation<'_> {
     /// Whether Marathon's clients must get a machine's address as the host of its tasks, because its name may lead nowhere for them.
     /// The name is kept if every other machine resolves it to that address. A machine always knows its own, which shows nothing.
     fn needs_address_as_host(&self, Member { machine, ip, .. }: &Member<'_>) -> anyhow::Result<bool> {
-        // An older release lacks the option.
-        if !machine.ssh.run("clusterctl agent --help", &[])?.contains("--advertise-ip") {
-            return Ok(false);
-        }
-
         let others = self.machines.iter().chain(self.others).filter(|other| other.ssh != machine.ssh);
         let mut is_known = false;
         for other in others {
@@ -448,7 +448,7 @@ impl Installation<'_> {
     fn enroll(&self, member: &Member<'_>, service: Service, options: &[String]) -> anyhow::Result<()> {
         if self.view.version_of(&member.machine.facts, service).is_none() {
             let created =
-                self.first.clusterctl(&["-o", "json", "token", "create", service.name(), "--ttl", "1h"])?;
+                self.first.clusterctl(&["-o", "json", "tokens", "create", service.name(), "--ttl", "1h"])?;
             let NewJoinToken { token, .. } = client::from_json(&created)?;
             let leader = self.first.view()?.masters.into_iter().find(|master| master.leader);
             let contact = leader.and_then(|leader| leader.rpc).context("the cluster has no leader")?;

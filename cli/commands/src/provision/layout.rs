@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use base::cold::{ColdCollect, ColdSort};
 use spec::wire::is_public_ip;
 
 /// The masters ignore a clock that differs by more.
@@ -45,7 +44,6 @@ pub struct Facts {
     pub ingress_ports: Vec<u16>,
     /// The machine's address on Docker's bridge, if ufw keeps containers from asking the agent's resolver there.
     pub closed_bridge: Option<IpAddr>,
-    pub ssh_ports: Vec<u16>,
     /// The minor version of glibc 2, if that is its C library.
     pub glibc: Option<u32>,
     pub volumes_file_system: String,
@@ -105,7 +103,6 @@ impl Facts {
                 }
                 "closed-bridge" => facts.closed_bridge = value.parse().ok(),
                 "glibc" => facts.glibc = value.split('.').nth(1).and_then(|minor| minor.parse().ok()),
-                "ssh-port" => facts.ssh_ports.extend(value.parse::<u16>()),
                 "volumes-on" => facts.volumes_file_system = text,
                 "transfer-port" => facts.transfer_port = value.parse().ok(),
                 "address" => facts.addresses.extend(value.parse::<IpAddr>()),
@@ -137,7 +134,7 @@ impl Facts {
     }
 
     /// Returns the package with Docker, for `dnf`. On Fedora, `docker` may be Podman.
-    pub fn docker_rpm(&self) -> &'static str {
+    pub(crate) fn docker_rpm(&self) -> &'static str {
         if self.systems.iter().any(|system| system == "amzn") { "docker" } else { "moby-engine" }
     }
 
@@ -218,7 +215,7 @@ fn listener(text: &str) -> Option<(Option<IpAddr>, u16)> {
 
 /// Returns the ways to give each machine an address, private networks first. Each starts from an address of the first machine, and
 /// takes the nearest of each other one: netmasks don't tell, because some clouds assign /32.
-pub fn address_choices(machines: &[&Facts]) -> Vec<Vec<IpAddr>> {
+pub(crate) fn address_choices(machines: &[&Facts]) -> Vec<Vec<IpAddr>> {
     let bits = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().to_bits(),
         IpAddr::V6(ip) => ip.to_bits(),
@@ -229,10 +226,10 @@ pub fn address_choices(machines: &[&Facts]) -> Vec<Vec<IpAddr>> {
             let family = machine.usable_addresses().into_iter().filter(|ip| ip.is_ipv4() == start.is_ipv4());
             family.min_by_key(|ip| (is_public(ip) != is_public(&start), bits(ip) ^ bits(&start)))
         });
-        nearest.collect::<Option<Vec<_>>>().filter(|ips| ips.cold_collect::<BTreeSet<_>>().len() == ips.len())
+        nearest.collect::<Option<Vec<_>>>().filter(|ips| BTreeSet::from_iter(ips).len() == ips.len())
     };
     let starts = machines.first().map(|first| first.usable_addresses()).unwrap_or_default();
     let mut choices: Vec<_> = starts.into_iter().filter_map(choice).collect();
-    choices.cold_sort_by_key(|ips| (ips[0].is_ipv6(), ips.iter().any(is_public), !is_public(&ips[0])));
+    choices.sort_by_key(|ips| (ips[0].is_ipv6(), ips.iter().any(is_public), !is_public(&ips[0])));
     choices
 }

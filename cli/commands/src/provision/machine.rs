@@ -11,7 +11,7 @@ use crate::host::ssh::SshAddress;
 use crate::output::terminal;
 
 /// Has the new binary and the marks of progress during an upgrade. SELinux lets services run programs from `libexec`.
-pub const UPGRADE_DIR: &str = "/usr/local/libexec/gantry";
+pub(crate) const UPGRADE_DIR: &str = "/usr/local/libexec/gantry";
 /// sshd, also on a jump host, starts to drop connections when ten are logging in.
 const MACHINES_AT_ONCE: usize = 8;
 const POLL_PAUSE: Duration = Duration::from_millis(500);
@@ -30,7 +30,7 @@ impl Machine {
     }
 
     /// Takes one machine after the other, since `ssh` may ask for a password or about a host key.
-    pub fn inspect_all(addresses: &[SshAddress]) -> anyhow::Result<Vec<Self>> {
+    pub(crate) fn inspect_all(addresses: &[SshAddress]) -> anyhow::Result<Vec<Self>> {
         addresses.iter().map(Self::inspect).collect::<Result<_, _>>().context("nothing was changed")
     }
 
@@ -68,7 +68,7 @@ impl Machine {
         Ok(ClusterView { masters, agents })
     }
 
-    pub fn wellbeing(&self) -> anyhow::Result<Wellbeing> {
+    pub(crate) fn wellbeing(&self) -> anyhow::Result<Wellbeing> {
         let status = client::from_json(&self.clusterctl(&["-o", "json", "status"])?)?;
         Ok(Wellbeing { status, volumes: client::from_json(&self.clusterctl(&["-o", "json", "volumes"])?)? })
     }

@@ -2,6 +2,8 @@
 //!
 //! The client keeps no record of its progress. Each run reads the machines (`machine`) and decides what is left (`layout`,
 //! `upgrade_plan`), and every step can be repeated, so the same command continues after an interruption.
+//!
+//! During an upgrade, services run with `--hold-level`, so masters announce the old level.
 
 mod binary;
 mod check;
@@ -16,6 +18,7 @@ mod removal;
 mod tests;
 mod uninstall;
 mod upgrade;
+mod upgrade_notice;
 mod upgrade_plan;
 
 use std::io::{self, IsTerminal};
@@ -23,6 +26,7 @@ use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 
+use crate::args::MastersVerb;
 use crate::args::machine::MachinesVerb;
 use crate::args::remote::RemoteVerb;
 use crate::args::{ClientArgs, Verb};
@@ -35,7 +39,7 @@ pub fn handles(verb: &Verb) -> bool {
     match verb {
         Verb::Init(args) => !args.machines.is_empty(),
         Verb::Join(args) => !args.machines().is_empty(),
-        Verb::Recover(args) => args.name.is_empty(),
+        Verb::Masters { verb: Some(MastersVerb::Recover(args)), .. } => args.name.is_empty(),
         Verb::Remote(RemoteVerb::Machines { verb }) => {
             !matches!(verb, None | Some(MachinesVerb::List | MachinesVerb::Forecast { .. }))
         }
@@ -47,7 +51,7 @@ pub fn run(client: &ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
     match verb {
         Verb::Init(args) => install::init(client, &args)?,
         Verb::Join(args) => install::join(client, &args)?,
-        Verb::Recover(args) => recover::run(client, &args)?,
+        Verb::Masters { verb: Some(MastersVerb::Recover(args)), .. } => recover::run(client, &args)?,
         Verb::Upgrade(args) => upgrade::run(client, &args)?,
         Verb::Uninstall(args) => uninstall::run(client, &args)?,
         Verb::Remote(RemoteVerb::Machines { verb: Some(MachinesVerb::Check { open_firewall }) }) => {

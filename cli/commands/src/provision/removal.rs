@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use api::{
     AgentPresence, ForecastList, IngressSettingsInfo, LossOutcome, MachineChange, MachineInfo,
     MachineRemoval, MachineState, SchedulingState,
@@ -17,7 +17,7 @@ use super::machine::{Machine, UPGRADE_DIR};
 use super::{NEEDS_ROOT, addresses_in, require_consent};
 use crate::args::machine::{MachineMasterArgs, RemoveMachineArgs, SshInstallArgs};
 use crate::args::{ClientArgs, RPC_PORT};
-use crate::connection::{has_status, refusal};
+use crate::connection::refusal;
 use crate::host::ssh::SshAddress;
 use crate::lookups::cluster::start_empty_query;
 use crate::lookups::ids::url_segment;
@@ -163,14 +163,7 @@ impl<'a> Removal<'a> {
         successor: Option<&'a SshAddress>,
     ) -> anyhow::Result<Self> {
         let forecast = cluster.call(Method::GET, &format!("/v1/forecast?machine={}", machine.id), None);
-        let ForecastList { forecasts } = match forecast {
-            Err(error) if has_status(&error, StatusCode::NOT_FOUND) => {
-                bail!(
-                    "these masters are older than 0.6: use `clusterctl agents remove HOST` and `clusterctl masters remove NAME`"
-                )
-            }
-            forecast => forecast?,
-        };
+        let ForecastList { forecasts } = forecast?;
         let mut removal = Self {
             given_up: Vec::new(),
             is_off: args.machine_is_off || machine.state() == MachineState::Down && !args.yes,
@@ -239,11 +232,7 @@ impl<'a> Removal<'a> {
         }
         let path =
             format!("/v1/machines/{}/removal?{}", self.machine.id, self.query(self.successor.is_some()));
-        match cluster.call::<MachineRemoval>(Method::GET, &path, None) {
-            // Masters of 0.6 have no such route.
-            Err(error) if has_status(&error, StatusCode::NOT_FOUND) => Ok(Vec::new()),
-            preview => Ok(preview?.given_up),
-        }
+        Ok(cluster.call::<MachineRemoval>(Method::GET, &path, None)?.given_up)
     }
 
     fn query(&self, keep: bool) -> String {

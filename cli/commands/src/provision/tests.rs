@@ -93,17 +93,13 @@ fn machines_that_would_fail_later_are_refused_with_what_to_do() {
 }
 
 #[test]
-fn firewalld_blocks_containers_before_docker_27_and_a_first_firewall_allows_ssh_before_all() {
+fn firewalld_blocks_containers_before_docker_27() {
     let blocks = |lines| super::firewall::blocks_containers(&facts(lines));
     assert!(blocks("firewall firewalld no, docker 26.1.5+dfsg1") && blocks("firewall firewalld no"));
     assert!(
         !blocks("firewall firewalld yes, docker 26.1.5")
             && !blocks("firewall firewalld no, docker 28.2.2")
             && !blocks("firewall ufw")
-    );
-    assert_eq!(
-        super::firewall::first_rules(&facts("ssh-port 2222"), &[[203, 0, 113, 2].into()], false),
-        "ufw allow 2222/tcp && ufw allow from 203.0.113.2 comment gantry && ufw enable"
     );
     assert_eq!(
         facts("allowed 80,443/tcp, allowed 53").allowed_ports,

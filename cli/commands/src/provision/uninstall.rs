@@ -26,8 +26,9 @@ pub fn run(client: &ClientArgs, args: &UninstallArgs) -> anyhow::Result<()> {
         }
     }
     for Machine { ssh, facts } in machines.iter().filter(|machine| machine.facts.agent.is_some()) {
-        let is_old = facts.version.as_ref().is_some_and(|version| is_downgrade("0.5.0", version));
-        ensure!(!is_old, "the agent on {ssh} is too old to remove its tasks: run `clusterctl upgrade` first");
+        let is_old =
+            facts.version.as_ref().is_some_and(|version| is_downgrade(base::releases::OLDEST, version));
+        ensure!(!is_old, base::releases::too_old(&format!("the agent on {ssh}")));
     }
     let context = contexts::selected(client)?
         .filter(|context| args.machines.iter().all(|address| addresses_in(context).contains(address)));

@@ -3,16 +3,20 @@
 //! A systemd drop-in *switches* a service to the new binary, with `--hold-level`, so that it writes only what the old one reads. A
 //! rollback removes the drop-ins. The last step replaces the installed binary, and then does the same.
 
+use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use base::releases;
+use spec::wire::firewall::Opening;
 
-use super::addresses_in;
 use super::binary::{Binary, OWN_VERSION};
 use super::cluster::{current_context, runtime};
 use super::layout::Facts;
 use super::machine::{Machine, UPGRADE_DIR, for_each, retry};
-use super::upgrade_plan::{ClusterView, Service, is_downgrade};
+use super::upgrade_notice::Inventory;
+use super::upgrade_plan::{ClusterView, FIREWALL_LEVEL, Service, is_downgrade};
+use super::{addresses_in, require_consent};
 use crate::args::ClientArgs;
 use crate::args::machine::UpgradeArgs;
 use crate::contexts;
@@ -20,8 +24,6 @@ use crate::output::terminal;
 
 /// How long a service must stay healthy: longer than the leader takes to miss it, and than systemd takes to restart it.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// The level of 0.4.0, the oldest release whose formats agents can keep to.
-const OLDEST_LEVEL: u8 = 16;
 
 struct Upgrade<'a> {
     machines: &'a [Machine],
@@ -51,6 +53,20 @@ pub fn run(client: &ClientArgs, args: &UpgradeArgs) -> anyhow::Result<()> {
         );
         return upgrade.roll_back();
     }
+    ensure!(!is_final || !args.plan, "the last step has begun: finish with `clusterctl upgrade`");
+    let has_notice = !is_final && upgrade.show_what_closes()?;
+    if args.plan {
+        terminal::announce(if has_notice {
+            "Nothing was changed."
+        } else {
+            "The upgrade closes nothing that is in use."
+        });
+        return Ok(());
+    }
+    let has_begun = upgrade.facts.iter().any(|facts| facts.is_staged);
+    if has_notice && !has_begun && !args.yes && io::stdin().is_terminal() {
+        require_consent("Go on?", "--yes")?;
+    }
     if !is_final {
         let before = upgrade.ask(Machine::wellbeing)?;
         if !upgrade.switch_all(args)? {
@@ -69,9 +85,9 @@ pub fn run(client: &ClientArgs, args: &UpgradeArgs) -> anyhow::Result<()> {
         }
     }
     let machines = addresses.iter().map(Machine::inspect).collect::<anyhow::Result<Vec<_>>>();
-    let finished = machines.and_then(|machines| Upgrade::new(&machines, args.timeout)?.finalize());
+    let finished = machines.and_then(|machines| Upgrade::new(&machines, args.timeout)?.finalize(&args.allow));
     finished.context("the last step is incomplete, and the same command continues it")?;
-    // Masters before 0.6 had no place for them.
+    // A cluster that began before 0.6 lacks them.
     if let Some(context) = contexts::selected(client)?.filter(|context| !context.machines.is_empty()) {
         runtime()?.block_on(contexts::record_addresses(&context, &[]));
     }
@@ -104,6 +120,17 @@ impl<'a> Upgrade<'a> {
         self.ask(Machine::view)
     }
 
+    /// Prints what the upgrade closes or refuses in this cluster. Returns whether there is anything.
+    fn show_what_closes(&self) -> anyhow::Result<bool> {
+        let view = self.view()?;
+        if view.feature_level() >= Some(FIREWALL_LEVEL) {
+            return Ok(false);
+        }
+        let lines = self.ask(Inventory::ask)?.notice(&view.agents, &self.facts);
+        lines.iter().for_each(|line| terminal::print(&terminal::printable(line)));
+        Ok(!lines.is_empty())
+    }
+
     fn check_all_masters_named(&self, view: &ClusterView) -> anyhow::Result<()> {
         let others = view.other_masters(&self.facts).join(", ");
         ensure!(
@@ -124,8 +151,14 @@ impl<'a> Upgrade<'a> {
     fn switch_all(&self, args: &UpgradeArgs) -> anyhow::Result<bool> {
         let view = self.view()?;
         self.check_all_masters_named(&view)?;
-        let level = view.feature_level().filter(|level| *level >= OLDEST_LEVEL);
-        let level = level.context("upgrade a cluster before 0.4.0 by hand: see /docs/upgrades")?.to_string();
+        let level = view.feature_level().filter(|level| *level >= releases::OLDEST_LEVEL);
+        let level = level.with_context(|| releases::too_old("the cluster"))?.to_string();
+        if let Some(agent) = view.agent_before(releases::OLDEST) {
+            anyhow::bail!(
+                "the agent on {agent} is older than {0}: upgrade it with `--to {0}` first",
+                releases::OLDEST
+            );
+        }
         let binaries = Binary::for_machines(
             self.machines,
             args.binary.as_deref(),
@@ -268,19 +301,29 @@ impl<'a> Upgrade<'a> {
         Ok(())
     }
 
-    fn finalize(&self) -> anyhow::Result<()> {
+    /// Restarts the switched masters or agents with the installed binary.
+    fn release(&self, view: &ClusterView, kind: Service) -> anyhow::Result<()> {
+        for (index, service) in view.upgrade_order(&self.facts) {
+            if service == kind && service.is_switched(self.facts[index]) {
+                self.wait_until_spare(&self.machines[index], service)?;
+                self.unswitch(&self.machines[index], service, true)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn finalize(&self, allowed: &[Opening]) -> anyhow::Result<()> {
         let view = retry(self.timeout, || self.view())?;
         self.check_all_masters_named(&view)?;
         terminal::announce("Last step: installing the binary, and releasing the feature level.");
         let staged: Vec<_> =
             self.machines.iter().filter(|machine| !machine.facts.switched.is_empty()).collect();
         for_each(&staged, |machine| step(machine, &["finalize"]).map(drop))?;
-        for (index, service) in view.upgrade_order(&self.facts) {
-            if service.is_switched(self.facts[index]) {
-                self.wait_until_spare(&self.machines[index], service)?;
-                self.unswitch(&self.machines[index], service, true)?;
-            }
+        self.release(&view, Service::Master)?;
+        for entry in allowed.iter().map(Opening::to_string) {
+            retry(self.timeout, || self.ask(|master| master.clusterctl(&["firewall", "allow", &entry])))?;
         }
+        self.release(&view, Service::Agent)?;
         for_each(self.machines, |machine| step(machine, &["clean"]).map(drop))?;
         for (name, version) in self.other_agents(&view) {
             terminal::announce(&terminal::printable(&format!(

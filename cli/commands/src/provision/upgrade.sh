@@ -20,10 +20,10 @@ check)
 backup)
     file=$3
     mkdir -p "${file%/*}"; umask 077
-    clusterctl --master unix:/run/gantry/rest.sock backup --force "$file"
+    clusterctl --master unix:/run/gantry/rest.sock masters backup --force "$file"
     root=$(mktemp -d -p /var/tmp); trap 'rm -r "$root"' EXIT
     keys=; ! clusterctl --master unix:/run/gantry/rest.sock ca show >/dev/null 2>&1 || keys=--new-ca
-    "$dir/clusterctl" restore "$file" --name check --data-dir "$root/data" $keys
+    "$dir/clusterctl" masters restore "$file" --name check --data-dir "$root/data" $keys
     ;;
 switch)
     touch "$dir/$service"; mkdir -p "${drop_in%/*}"

@@ -9,14 +9,14 @@ use api::{
     AgentDetails, AgentPresence, ClusterStatus, MasterDetails, MasterRole, ProblemInfo, ProblemSeverity,
     VolumeInfo, VolumeState,
 };
-use base::cold::ColdSort;
 
 use super::layout::Facts;
 
 /// A master that lacks no more log entries has caught up, as for the promotion of a learner.
 const MAX_BEHIND: u64 = 64;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Service {
     Master,
     Agent,
@@ -24,14 +24,11 @@ pub enum Service {
 
 impl Service {
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Master => "master",
-            Self::Agent => "agent",
-        }
+        self.into()
     }
 
     /// Whether it may be running the binary of an unfinished upgrade.
-    pub fn is_switched(self, machine: &Facts) -> bool {
+    pub(crate) fn is_switched(self, machine: &Facts) -> bool {
         machine.switched.iter().any(|name| name == self.name())
     }
 }
@@ -42,6 +39,9 @@ pub struct ClusterView {
     pub masters: Vec<MasterDetails>,
     pub agents: Vec<AgentDetails>,
 }
+
+/// The feature level from which a cluster is closed to outsiders, other groups and colleagues.
+pub(crate) const FIREWALL_LEVEL: u8 = 20;
 
 impl ClusterView {
     pub fn master_of(&self, machine: &Facts) -> Option<&MasterDetails> {
@@ -74,15 +74,24 @@ impl ClusterView {
         version.split('+').next()
     }
 
-    /// Returns the cluster's feature level. Masters before 0.3 announce none.
-    pub fn feature_level(&self) -> Option<u8> {
-        self.masters
+    /// Returns the host of a connected agent that is older than this release.
+    pub(crate) fn agent_before(&self, release: &str) -> Option<&str> {
+        let is_older = |agent: &&AgentDetails| {
+            is_downgrade(release, agent.version.split('+').next().unwrap_or_default())
+        };
+        self.agents
             .iter()
-            .map(|master| master.version.as_ref()?.split_once("+level.")?.1.parse().ok())
-            .min()?
+            .filter(|agent| is_connected(agent))
+            .find(is_older)
+            .map(|agent| agent.hostname.as_str())
     }
 
-    pub fn check_ready(&self, machine: &Facts, service: Service) -> anyhow::Result<()> {
+    /// Returns the cluster's feature level, if all masters announce one.
+    pub fn feature_level(&self) -> Option<u8> {
+        self.masters.iter().map(|master| base::releases::level_in(master.version.as_ref()?)).min()?
+    }
+
+    pub(crate) fn check_ready(&self, machine: &Facts, service: Service) -> anyhow::Result<()> {
         let is_ready = match service {
             Service::Master => self.master_of(machine).is_some_and(is_in_sync),
             Service::Agent => self.agent_of(machine).is_some_and(is_connected),
@@ -92,7 +101,7 @@ impl ClusterView {
     }
 
     /// Whether the master of this machine can stop without costing a majority that the cluster has.
-    pub fn can_spare(&self, machine: &Facts) -> bool {
+    pub(crate) fn can_spare(&self, machine: &Facts) -> bool {
         self.masters.iter().filter(|master| master.name != machine.master).all(is_in_sync)
     }
 
@@ -104,13 +113,13 @@ impl ClusterView {
 
     /// Returns the services with the indexes of their machines: followers, the leader, then agents, because a leader refuses
     /// agents that are newer than itself.
-    pub fn upgrade_order(&self, machines: &[&Facts]) -> Vec<(usize, Service)> {
+    pub(crate) fn upgrade_order(&self, machines: &[&Facts]) -> Vec<(usize, Service)> {
         let mut steps = Vec::new();
         for (index, machine) in machines.iter().enumerate() {
             steps.extend(machine.master.is_some().then_some((index, Service::Master)));
             steps.extend(machine.agent.is_some().then_some((index, Service::Agent)));
         }
-        steps.cold_sort_by_key(|(index, service)| {
+        steps.sort_by_key(|(index, service)| {
             // One that an interrupted run has left stopped comes first, since no other can be spared.
             let master = self.master_of(machines[*index]);
             (
@@ -123,17 +132,17 @@ impl ClusterView {
     }
 
     /// Returns the switched services, agents first.
-    pub fn rollback_order(&self, machines: &[&Facts]) -> Vec<(usize, Service)> {
+    pub(crate) fn rollback_order(&self, machines: &[&Facts]) -> Vec<(usize, Service)> {
         let mut steps = self.upgrade_order(machines);
         steps.retain(|(index, service)| service.is_switched(machines[*index]));
-        steps.cold_sort_by_key(|(_, service)| *service == Service::Master);
+        steps.sort_by_key(|(_, service)| *service == Service::Master);
         steps
     }
 }
 
 /// How the apps, routes and mirrors of a cluster are doing.
 #[derive(Debug, Default)]
-pub struct Wellbeing {
+pub(crate) struct Wellbeing {
     pub status: ClusterStatus,
     pub volumes: Vec<VolumeInfo>,
 }
@@ -141,7 +150,12 @@ pub struct Wellbeing {
 impl Wellbeing {
     /// Checks that nothing is wrong that was right `before` an upgrade, and that each mirror whose interval fits into the `timeout`
     /// has had a snapshot since all services were `switched`.
-    pub fn check_against(&self, before: &Self, switched: &Self, timeout: Duration) -> anyhow::Result<()> {
+    pub(crate) fn check_against(
+        &self,
+        before: &Self,
+        switched: &Self,
+        timeout: Duration,
+    ) -> anyhow::Result<()> {
         let counts = |it: &&ProblemInfo| {
             it.severity() != ProblemSeverity::Notice
                 && matches!(&*it.kind, "agent" | "app" | "route" | "volume")
@@ -186,7 +200,7 @@ pub fn is_connected(agent: &AgentDetails) -> bool {
     agent.presence() == AgentPresence::Connected && agent.silent_seconds.is_none()
 }
 
-pub fn is_downgrade(from: &str, to: &str) -> bool {
+pub(crate) fn is_downgrade(from: &str, to: &str) -> bool {
     let numbers = |version: &str| -> Vec<u64> {
         version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
     };

@@ -21,16 +21,17 @@ use client::MasterClient;
 use self::access::{login, tokens};
 use self::apps::{deployments, status};
 use self::changes::{apply, deploy};
-use self::cluster::{agents, backup, ca, events, images, log_shipping, masters, network, quotas, volumes};
+use self::cluster::{agents, ca, events, firewall, images, log_shipping, masters, network, quotas, volumes};
 use self::routes::pages;
 use self::tasks::top;
 use crate::args::notify::NotifyVerb;
+use crate::args::nouns::{AppsVerb, DeploymentsVerb, JobsVerb, QueueVerb, ReleasesVerb};
 use crate::args::nouns::{RemoveArgs, TasksArgs};
 use crate::args::remote::{ContextVerb, RemoteVerb};
 use crate::args::{
-    AcmeVerb, AgentsVerb, CaVerb, ClientArgs, ComposeVerb, DeploymentsArgs, ImagesVerb, JobsArgs, ListArgs,
-    MastersVerb, NetworkVerb, Output, PolicyVerb, QueueArgs, QuotaVerb, SecretVerb, TokenVerb, Verb,
-    VolumesVerb,
+    AcmeVerb, AgentsVerb, CaVerb, ClientArgs, ComposeVerb, DeploymentsArgs, FirewallVerb, ImagesVerb,
+    JobsArgs, ListArgs, MastersVerb, NetworkVerb, Output, PolicyVerb, QueueArgs, QuotaVerb, SecretVerb,
+    TokenVerb, Verb, VolumesVerb,
 };
 use crate::connection;
 use crate::host::ended_by_signal::StopSignals;
@@ -117,19 +118,21 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         Verb::Images { verb: Some(ImagesVerb::Push(_)), .. } => {
             Some("interrupted; the next push resumes this one")
         }
-        Verb::Backup(_) => Some("interrupted; the backup is not complete"),
+        Verb::Masters { verb: Some(MastersVerb::Backup(_)), .. } => {
+            Some("interrupted; the backup is not complete")
+        }
         Verb::Status { .. }
-        | Verb::Apps { .. }
-        | Verb::Show { .. }
+        | Verb::Apps { verb: None | Some(AppsVerb::List(_) | AppsVerb::Show { .. }), .. }
         | Verb::Tasks { .. }
         | Verb::Top
         | Verb::Routes(_)
         | Verb::Network { verb: None | Some(NetworkVerb::Status | NetworkVerb::Check) }
+        | Verb::Firewall { verb: None | Some(FirewallVerb::Show) }
         | Verb::Acme { verb: AcmeVerb::Show }
         | Verb::Ingress { verb: crate::args::routes::IngressVerb::Show }
         | Verb::LogShipping { verb: crate::args::LogShippingVerb::Show }
-        | Verb::Queue(QueueArgs { retry: None, .. })
-        | Verb::Versions { .. }
+        | Verb::Queue(QueueArgs { verb: None | Some(QueueVerb::List(_)), .. })
+        | Verb::Releases(_)
         | Verb::Runs(_)
         | Verb::Usage(_)
         | Verb::Logs(_)
@@ -145,8 +148,8 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Notify { verb: None | Some(NotifyVerb::List) }
         | Verb::Token { verb: None | Some(TokenVerb::List) }
         | Verb::Ca { verb: CaVerb::Show }
-        | Verb::Jobs(JobsArgs { start: None, save: None, remove: None, .. })
-        | Verb::Deployments(DeploymentsArgs { cancel: None, retry: None, .. }) => None,
+        | Verb::Jobs(JobsArgs { verb: None | Some(JobsVerb::List(_)), .. })
+        | Verb::Deployments(DeploymentsArgs { verb: None | Some(DeploymentsVerb::List(_)), .. }) => None,
         Verb::Compose { verb, .. } if !matches!(verb, ComposeVerb::Up(_) | ComposeVerb::Down { .. }) => None,
         Verb::Deploy(_)
         | Verb::Compose { .. }
@@ -154,6 +157,7 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Scale { .. }
         | Verb::Restart { .. }
         | Verb::Rollback { .. }
+        | Verb::Apps { .. }
         | Verb::Remove { .. } => Some(
             "interrupted; changes that a master has accepted continue, and `clusterctl deployments` lists them",
         ),
@@ -162,23 +166,6 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         ),
         _ => Some("interrupted; changes that a master has accepted continue"),
     }
-}
-
-const APP_NAMED_LIST: [&str; 2] = ["/v2/apps/list", "/v2/groups/list"];
-
-/// In `tasks list` the word stays the name that it was in earlier releases, if something at one of these paths has it.
-async fn or_list(
-    master: &MasterClient,
-    name: Option<String>,
-    says_list: bool,
-    paths: &[&str],
-) -> Option<String> {
-    for path in paths.iter().filter(|_| says_list && name.is_none()) {
-        if master.text_now(path).await.is_some() {
-            return Some("list".to_owned());
-        }
-    }
-    name
 }
 
 async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Result<ExitCode> {
@@ -196,36 +183,37 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Rollback { app, version, plan, wait } => {
             return apps::rollback(master, output, &app, version, plan, &wait).await;
         }
-        Verb::Remove(RemoveArgs { ids, group: true, wipe, wait }) => {
-            return apps::remove_groups(master, output, &ids, wipe, &wait).await;
-        }
-        Verb::Remove(RemoveArgs { ids, group: false, wipe, wait }) => {
+        Verb::Remove(args) | Verb::Apps { verb: Some(AppsVerb::Remove(args)), .. } => {
+            let RemoveArgs { ids, group, wipe, wait } = args;
+            if group {
+                return apps::remove_groups(master, output, &ids, wipe, &wait).await;
+            }
             return apps::remove(master, output, &ids, wipe, &wait).await;
         }
         Verb::Status { app, list } => {
             let read = async || status::status(master, output, app.as_deref()).await;
             show(output, list.watch, async || read_known(master, &read).await).await?;
         }
-        Verb::Versions { app, list } => {
+        Verb::Releases(ReleasesVerb::List { app, list }) => {
             show(output, list.watch, async || status::versions(master, output, &app).await).await?;
         }
-        Verb::Apps { list, .. } => {
+        Verb::Apps { verb: None, list } | Verb::Apps { verb: Some(AppsVerb::List(list)), .. } => {
             let read = async || apps::list(master, output).await;
             show(output, list.watch, async || read_known(master, &read).await).await?;
         }
-        Verb::Show { app } => apps::print_definition(master, &app).await?,
+        Verb::Apps { verb: Some(AppsVerb::Show { app }), .. } => apps::print_definition(master, &app).await?,
         Verb::Tasks(listed) => {
-            let (TasksArgs { app, list }, says_list) = listed.into_args();
-            let app = or_list(master, app, says_list, &APP_NAMED_LIST).await;
+            let TasksArgs { app, list } = listed.into_args();
             let read = async || tasks::list(master, output, app.as_deref()).await;
             show(output, list.watch, async || read_known(master, &read).await).await?;
         }
-        Verb::Page(verb) => pages::run(master, output, verb).await?,
+        Verb::MaintenanceMode(verb) => pages::maintenance(master, output, verb).await?,
+        Verb::ErrorPages(verb) => pages::error_pages(master, output, verb).await?,
         Verb::Routes(listed) => {
-            let (mut args, says_list) = listed.into_args();
-            args.app = or_list(master, args.app, says_list, &APP_NAMED_LIST).await;
+            let args = listed.into_args();
             routes::run(master, output, args).await?
         }
+        Verb::Firewall { verb } => firewall::run(master, output, verb.unwrap_or(FirewallVerb::Show)).await?,
         Verb::Network { verb } => network::run(master, output, verb.unwrap_or(NetworkVerb::Status)).await?,
         Verb::Ingress { verb } => routes::ingress(master, output, verb).await?,
         Verb::Acme { verb } => routes::acme(master, output, verb).await?,
@@ -241,8 +229,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Run(args) => return jobs::run::run(master, output, &args).await,
         Verb::Jobs(args) => jobs::jobs(master, output, args).await?,
         Verb::Runs(listed) => {
-            let (mut args, says_list) = listed.into_args();
-            args.id = or_list(master, args.id, says_list, &["/v1/jobs/list"]).await;
+            let args = listed.into_args();
             show(output, args.list.watch, async || jobs::accounting::runs(master, output, &args).await)
                 .await?
         }
@@ -270,7 +257,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
             show(output, list.watch, async || images::list(master, output).await).await?;
         }
         Verb::Backups { verb } => cluster::backups::run(master, output, verb).await?,
-        Verb::Backup(args) => backup::run(master, output, args).await?,
+
         Verb::Ca { verb } => ca::ca(master, output, verb).await?,
         Verb::Token { verb } => tokens::run(master, output, verb.unwrap_or(TokenVerb::List)).await?,
         Verb::Login(args) => login::run(master, &args).await?,
@@ -300,8 +287,6 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
             return cluster::rebalance::run(master, output, timeout).await;
         }
         Verb::Remote(RemoteVerb::Context { .. } | RemoteVerb::Env)
-        | Verb::Restore(_)
-        | Verb::Recover(_)
         | Verb::Init(_)
         | Verb::Join(_)
         | Verb::Upgrade(_)
@@ -309,9 +294,6 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         | Verb::Completions { .. }
         | Verb::Complete { .. }
         | Verb::Reference
-        | Verb::Releases(_)
-        | Verb::MaintenanceMode(_)
-        | Verb::ErrorPages(_)
         | Verb::Slurm(_) => anyhow::bail!("this verb does not talk to a master"),
     }
     Ok(ExitCode::SUCCESS)
@@ -327,7 +309,7 @@ mod tests {
     #[test]
     fn only_verbs_that_change_something_say_what_an_interrupt_leaves() {
         let text = |line: &str| interrupt_text(&Cli::try_parse_from(line.split(' ')).unwrap().verb);
-        for reads in ["agents list", "masters list", "policy show", "token list", "ca show"] {
+        for reads in ["agents list", "masters list", "policies show", "tokens list", "ca show"] {
             assert_eq!(text(&format!("clusterctl {reads}")), None, "{reads}");
         }
         assert!(text("clusterctl masters remove m2").is_some());

@@ -2,7 +2,6 @@
 
 use anyhow::Context;
 use api::RunSummary;
-use base::cold::ColdSort;
 use base::time::Timestamp;
 use clap::Parser;
 
@@ -116,6 +115,9 @@ pub struct Sacct {
     /// Separate fields with |.
     #[arg(short = 'P', long, overrides_with = "parsable")]
     parsable2: bool,
+    /// Separate fields with this text instead of |, which a job's name may contain.
+    #[arg(long, default_value = "|", hide_default_value = true)]
+    delimiter: String,
     /// Only jobs that had not ended by this time, such as today, 2030-01-31 or now-7days. By default a day ago, unless --jobs is given.
     #[arg(short = 'S', long)]
     starttime: Option<String>,
@@ -153,7 +155,7 @@ impl Sacct {
             row.end().is_none_or(|at| at >= start)
                 && (end == clock.now || row.summary.run.created_at.0 <= end)
         });
-        rows.cold_sort_by_key(|row| (row.array_number(), row.state == SlurmState::Pending));
+        rows.sort_by_key(|row| (row.array_number(), row.state == SlurmState::Pending));
         merge_pending(&mut rows);
         let is_table = !self.parsable && !self.parsable2;
         let mut lines = vec![String::new(); rows.len() + 2];
@@ -172,9 +174,12 @@ impl Sacct {
             lines
                 .iter_mut()
                 .zip(cells)
-                .for_each(|(line, text)| *line += &(text + if is_table { " " } else { "|" }));
+                .for_each(|(line, text)| *line += &(text + if is_table { " " } else { &self.delimiter }));
         }
-        lines.iter_mut().filter(|_| self.parsable2).for_each(|line| _ = line.pop());
+        lines
+            .iter_mut()
+            .filter(|_| self.parsable2)
+            .for_each(|line| line.truncate(line.len().saturating_sub(self.delimiter.len())));
         lines.drain(if self.noheader { 0 } else { 1 + usize::from(is_table) }..2);
         Ok(lines)
     }

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use base::cold::ColdSort;
 use base::ids::{GroupId, TreeId, TreeKey};
 use blobs::{IgnoredFiles, Scan, ScanMode};
 use client::MasterClient;
@@ -25,7 +24,7 @@ const IGNORED_SHOWN: usize = 5;
 
 /// An entry of `files` or `sharedVolumes` that names a local path.
 #[derive(Debug)]
-pub struct LocalSource {
+pub(crate) struct LocalSource {
     /// The file or directory.
     pub path: PathBuf,
     /// The JSON pointer of the entry.
@@ -35,7 +34,7 @@ pub struct LocalSource {
 }
 
 /// Returns the local paths that the document in `file` names. They are relative to its directory.
-pub fn sources_of(document: &Value, file: &str) -> Vec<LocalSource> {
+pub(crate) fn sources_of(document: &Value, file: &str) -> Vec<LocalSource> {
     let directory = Path::new(file).parent().unwrap_or(Path::new(""));
     let entries = ["files", "sharedVolumes"].into_iter().flat_map(|list| entries_of(document, list));
     let source = |(pointer, group): (String, GroupId)| {
@@ -126,7 +125,7 @@ impl LocalFiles {
     }
 
     /// Lets a job start in a copy of a directory, without what git ignores.
-    pub async fn add_workdir(&mut self, job: &mut Value, directory: &Path) -> anyhow::Result<()> {
+    pub(crate) async fn add_workdir(&mut self, job: &mut Value, directory: &Path) -> anyhow::Result<()> {
         ensure!(directory.is_dir(), "--workdir: {} is not a directory", directory.display());
         let scan = scan(directory, ScanMode::WithoutIgnored).await?;
         note_ignored(&scan.ignored);
@@ -187,7 +186,7 @@ fn note_ignored(ignored: &IgnoredFiles) {
         terminal::print_error(&format!("note: --workdir goes by the ignore files alone: {failure}"));
     }
     let mut paths = Vec::from_iter(&ignored.paths);
-    paths.cold_sort_by_key(|path| path.iter().count());
+    paths.sort_by_key(|path| path.iter().count());
     let names: Vec<_> = paths.iter().take(IGNORED_SHOWN).map(|path| path.to_string_lossy()).collect();
     let more = match paths.len() {
         0 => return,

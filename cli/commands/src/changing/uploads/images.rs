@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use api::{AgentList, AgentPlatform, ImageList, PushedImageInfo, ReleasedImage};
-use base::cold::ColdCollect;
 use base::ids::GroupId;
 use client::{MasterClient, Method};
 use serde_json::Value;
@@ -23,7 +22,7 @@ const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a change does with the images of its definitions that the local Docker has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LocalImages {
+pub(crate) enum LocalImages {
     /// Says which ones the agents probably lack.
     Suggest,
     /// Says which ones it would push.
@@ -52,7 +51,7 @@ impl LocalImages {
         let mut uploaded = Vec::new();
         let parts = parts_of(document).into_iter();
         let used = parts.filter_map(|part| Some((part.image(document)?, part.owner)));
-        let used: BTreeSet<(&str, GroupId)> = used.filter(|(name, _)| is_pushable(name)).cold_collect();
+        let used: BTreeSet<(&str, GroupId)> = used.filter(|(name, _)| is_pushable(name)).collect();
         if used.is_empty() {
             return Ok(uploaded);
         }
@@ -66,7 +65,7 @@ impl LocalImages {
             },
             Self::Plan | Self::Push => inspecting.await.context("--push finds no image to push")?,
         };
-        // Older masters have no such list. The requests that follow report any other error.
+        // The requests that follow report any error.
         let list = master.get::<ImageList>(PATH).await;
         let has_store = list.is_ok();
         let ImageList { images: pushed, agent_platforms } = list.unwrap_or_default();
@@ -126,7 +125,11 @@ pub fn is_same(pushed: &PushedImageInfo, local: &LocalImage) -> bool {
     pushed.image_id == local.id() || pushed.content_id.is_some() && pushed.content_id == local.content_id()
 }
 
-pub fn check_architecture(name: &str, image: &LocalImage, agents: &[AgentPlatform]) -> anyhow::Result<()> {
+pub(crate) fn check_architecture(
+    name: &str,
+    image: &LocalImage,
+    agents: &[AgentPlatform],
+) -> anyhow::Result<()> {
     if let Some(warning) = platforms::check(name, &image.architectures(), agents)? {
         terminal::print_error(&format!("warning: {warning}"));
     }
@@ -134,13 +137,13 @@ pub fn check_architecture(name: &str, image: &LocalImage, agents: &[AgentPlatfor
 }
 
 /// Returns the CPU architecture for which images are built, if all agents have the same.
-pub async fn architecture_of_agents(master: &MasterClient) -> Option<String> {
+pub(crate) async fn architecture_of_agents(master: &MasterClient) -> Option<String> {
     let list = master.get::<ImageList>(PATH).await.ok()?;
     platforms::common_architecture(&list.agent_platforms).map(str::to_owned)
 }
 
 /// Returns the pushed image that a name stands for in the app or job at `owner`.
-pub fn current_image<'p>(
+pub(crate) fn current_image<'p>(
     pushed: &'p [PushedImageInfo],
     name: &str,
     owner: &GroupId,
@@ -185,7 +188,7 @@ pub async fn upload(
 }
 
 /// Gives uploaded images their names, outside of any release.
-pub async fn name_all(master: &MasterClient, images: &[ReleasedImage]) -> anyhow::Result<()> {
+pub(crate) async fn name_all(master: &MasterClient, images: &[ReleasedImage]) -> anyhow::Result<()> {
     for ReleasedImage { name, group, tree, image_id, content_id } in images {
         let query = form_urlencoded::Serializer::new(String::new())
             .extend_pairs([("group", group), ("tree", tree), ("imageId", image_id)])

@@ -8,11 +8,11 @@ mod platforms;
 use std::cell::Cell;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use api::StoredTree;
 use base::ids::GroupId;
 use blobs::Scan;
-use client::{MasterClient, StatusCode};
+use client::MasterClient;
 use indicatif::HumanBytes;
 
 use crate::output::terminal;
@@ -37,9 +37,7 @@ async fn upload(
     };
     let stored = master.upload(group, scan, &progress).await;
     let sent = bar.finish();
-    if stored.as_ref().is_err_and(|error| error.has_status(StatusCode::NOT_FOUND)) {
-        bail!("the masters cannot store {name}: upgrade them to 0.4 or later. Nothing was changed");
-    }
+
     let stored = stored.with_context(|| format!("cannot upload {name}"))?;
     if sent > 0 {
         let (sent, all) = (HumanBytes(sent.min(stored.bytes)), HumanBytes(stored.bytes));

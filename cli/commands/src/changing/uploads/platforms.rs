@@ -1,5 +1,7 @@
 //! Compares the CPU architectures of an image with those of the agents.
 
+use std::collections::BTreeSet;
+
 use anyhow::bail;
 use api::AgentPlatform;
 
@@ -10,12 +12,23 @@ pub(super) fn common_architecture(platforms: &[AgentPlatform]) -> Option<&str> {
 }
 
 /// Fails if no agent can run an image with these architectures, and returns a warning if only some can. An agent that does not
-/// tell its architectures may run any.
+/// tell its architectures may run any. Also fails if agents need different variants, since an upload gives all of them the same.
 pub(super) fn check(
     name: &str,
     image: &[&str],
     platforms: &[AgentPlatform],
 ) -> anyhow::Result<Option<String>> {
+    let needed = platforms.iter().filter_map(|platform| platform.architectures.first());
+    let needed =
+        Vec::from_iter(BTreeSet::from_iter(needed.map(String::as_str).filter(|name| image.contains(name))));
+    if needed.len() > 1 {
+        bail!(
+            "{name} has variants for {}, and a push would give all agents the same one: let them pull it from a registry, or build it \
+             for one platform and keep its tasks on those machines with a constraint",
+            needed.join(" and ")
+        );
+    }
+
     let is_unfit = |platform: &&AgentPlatform| {
         let names = &platform.architectures;
         !image.is_empty() && !names.is_empty() && !names.iter().any(|name| image.contains(&name.as_str()))
@@ -31,8 +44,8 @@ pub(super) fn check(
     }
     let count: usize = unfit.iter().map(|platform| platform.agents).sum();
     Ok(Some(format!(
-        "{name} is built for {built}, which {count} of the agents cannot run: keep its tasks off them with a constraint, or add \
-         linux/{needed} to the build's --platform"
+        "{name} is built for {built}, which {count} of the agents cannot run: keep its tasks off them with a constraint, or let \
+         them pull a build for linux/{needed} from a registry"
     )))
 }
 
@@ -55,13 +68,20 @@ mod tests {
         }
         for (image, agents) in [
             (&["arm64"][..], &["amd64 386 arm64"][..]),
-            (&["arm64", "amd64"], &["amd64", "arm64"]),
+            (&["arm64", "amd64"], &["amd64", "amd64 386"]),
             (&["arm64"], &[""]),
             (&["arm64"], &[]),
             (&[], &["amd64"]),
         ] {
             assert_eq!(check("web", image, &platforms(agents)).unwrap(), None, "{image:?} {agents:?}");
         }
+    }
+
+    #[test]
+    fn an_image_of_which_agents_need_different_variants_is_refused() {
+        let error =
+            check("web", &["arm64", "amd64"], &platforms(&["amd64", "arm64"])).unwrap_err().to_string();
+        assert!(error.contains("variants for amd64 and arm64"), "{error}");
     }
 
     #[test]

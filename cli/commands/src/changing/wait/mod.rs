@@ -1,9 +1,8 @@
 //! Waits for the outcome of a change, and prints it. The masters judge (`GET /v1/outcome`), and this only shows what they say.
 //!
 //! While the change goes on, a [`ProgressView`] gets each state. The result is a line for people or a JSON object for programs, and
-//! the exit code. Masters before 0.7 have no such route, and `older_masters` waits plainly for their deployment.
+//! the exit code.
 
-mod older_masters;
 mod progress;
 mod services;
 mod stream;
@@ -17,7 +16,8 @@ use client::{MasterClient, Method};
 use serde_json::{Value, json};
 
 use self::progress::ProgressBars;
-pub use self::services::{ServiceLines, wait_for_services};
+pub use self::services::ServiceLines;
+pub(crate) use self::services::wait_for_services;
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
 use crate::host::ended_by_signal::StopSignals;
 use crate::lookups::deployments::{running_deployments, stopping_failure};
@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Pauses before the next look. It adds at most a tenth to a short wait.
-pub async fn pause_since(began: Instant) {
+pub(crate) async fn pause_since(began: Instant) {
     tokio::time::sleep((began.elapsed() / 10).clamp(FIRST_POLL_INTERVAL, POLL_INTERVAL)).await;
 }
 
@@ -70,7 +70,7 @@ impl AcceptedChange {
     }
 
     /// A change of a group or folder, which creates or updates some apps and removes others.
-    pub fn of_many(
+    pub(crate) fn of_many(
         answer: &DeploymentResult,
         source: String,
         changed: Vec<String>,
@@ -114,7 +114,7 @@ pub struct WaitReport {
 }
 
 /// Waits for a deployment as `args` say, and reports the result. With a `failures_max` of 0, failures do not end the wait.
-pub async fn wait_for_deployment(
+pub(crate) async fn wait_for_deployment(
     master: &MasterClient,
     output: Output,
     change: AcceptedChange,
@@ -125,7 +125,7 @@ pub async fn wait_for_deployment(
 }
 
 /// Waits for several deployments, one after another, and fails if one of them does. Programs get a list of their results.
-pub async fn wait_for_all(
+pub(crate) async fn wait_for_all(
     master: &MasterClient,
     output: Output,
     changes: Vec<AcceptedChange>,
@@ -225,7 +225,7 @@ impl WaitReport {
         self.is_detached || matches!(self.outcome.phase(), OutcomePhase::Succeeded | OutcomePhase::Paused)
     }
 
-    pub fn has_timed_out(&self) -> bool {
+    pub(crate) fn has_timed_out(&self) -> bool {
         !self.is_detached && self.outcome.phase() == OutcomePhase::Running
     }
 
@@ -256,7 +256,7 @@ impl WaitReport {
     }
 
     /// Prints why apps do not run, with their last lines, and whatever else the masters have to say.
-    pub fn print_details(&self) {
+    pub(crate) fn print_details(&self) {
         if self.is_detached {
             return;
         }

@@ -20,7 +20,7 @@ const BAR_WIDTH: usize = 24;
 const QUIET_MAX: Duration = Duration::from_secs(60);
 
 /// Shows the progress of each app: as a bar on a terminal, as lines elsewhere.
-pub struct ProgressBars {
+pub(crate) struct ProgressBars {
     all: MultiProgress,
     bars: BTreeMap<String, ProgressBar>,
     last: BTreeMap<String, String>,

@@ -108,7 +108,7 @@ impl ProgressView for ServiceLines {
 }
 
 /// Waits for a release of a project, and prints why it has failed.
-pub async fn wait_for_services(
+pub(crate) async fn wait_for_services(
     master: &MasterClient,
     change: AcceptedChange,
     mut lines: ServiceLines,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use api::{OutcomeInfo, OutcomePhase};
-use client::{BodyStream, ClientError, MasterClient, StatusCode};
+use client::{BodyStream, ClientError, MasterClient};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{AcceptedChange, POLL_INTERVAL, ProgressView, older_masters};
+use super::{AcceptedChange, POLL_INTERVAL, ProgressView};
 use crate::lookups::answer_lines::{AnswerLines, Heard};
 
 /// Size of the ids that one request names. Masters take 64 KiB of address and headers.
@@ -51,10 +51,7 @@ pub async fn look(
 ) -> anyhow::Result<()> {
     *outcome = match &paths(change, failures_max)[..] {
         [] => nothing_to_do(),
-        [path] => match master.get_optional(path).await? {
-            Some(found) => found,
-            None => older_masters::look(master, change, failures_max, false).await?,
-        },
+        [path] => master.get(path).await?,
         _ => return Ok(()),
     };
     Ok(())
@@ -76,11 +73,6 @@ pub async fn until_final(
         // The verdict on the apps before says nothing of these.
         outcome.phase = "running".into();
         match timeout_at(deadline, follow(master, &path, view, outcome)).await {
-            Ok(Err(error)) if error.has_status(StatusCode::NOT_FOUND) => {
-                let polled =
-                    timeout_at(deadline, older_masters::poll(master, change, failures_max, view, outcome));
-                return polled.await.unwrap_or(Ok(()));
-            }
             Ok(followed) => followed?,
             Err(_) => {
                 if let Ok(Ok(explained)) = timeout(EXPLANATION_TIME, master.get(&path)).await {

@@ -9,8 +9,7 @@ use std::process::{Command, Stdio};
 use std::str::FromStr;
 
 use anyhow::{Context, anyhow};
-
-use crate::host::shell::quote;
+use system::shell::quote;
 
 /// Precedes the output of a script. What comes before it was printed by the login shell's start-up files.
 pub const MARKER: &str = "--- gantry ---\n";
@@ -78,7 +77,7 @@ impl SshAddress {
         self.user.as_deref()
     }
 
-    pub fn with_user(&self, user: Option<&str>) -> Self {
+    pub(crate) fn with_user(&self, user: Option<&str>) -> Self {
         Self { user: user.map(str::to_owned), ..self.clone() }
     }
 

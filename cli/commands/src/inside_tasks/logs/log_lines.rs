@@ -23,7 +23,7 @@ const COLOURS: [AnsiColor; 5] =
 pub struct Unwritable(pub io::Error);
 
 /// How the lines of one output of a task are printed.
-pub struct LineFormat<'a> {
+pub(crate) struct LineFormat<'a> {
     output: Output,
     task: &'a LogTask,
     file: LogFile,
@@ -41,7 +41,7 @@ impl<'a> LineFormat<'a> {
     }
 
     /// Begins each line with a name. On a terminal `number` selects its colour, unless the user has set `NO_COLOR`.
-    pub fn with_name(self, name: &str, number: usize) -> Self {
+    pub(crate) fn with_name(self, name: &str, number: usize) -> Self {
         let choice = match is_error(self.output, self.file) {
             true => AutoStream::choice(&io::stderr()),
             false => AutoStream::choice(&io::stdout()),
@@ -55,7 +55,7 @@ impl<'a> LineFormat<'a> {
     }
 
     /// Whether bytes are printed as they are, so that they need not wait for the end of their line.
-    pub fn is_verbatim(&self) -> bool {
+    pub(crate) fn is_verbatim(&self) -> bool {
         self.output == Output::Table && self.prefix.is_empty() && !self.to_terminal
     }
 
@@ -65,7 +65,7 @@ impl<'a> LineFormat<'a> {
     }
 
     /// Appends a line to a text. One with a prefix always gets a line break, since lines of other tasks follow.
-    pub fn add_line(&self, line: &[u8], text: &mut Vec<u8>) {
+    pub(crate) fn add_line(&self, line: &[u8], text: &mut Vec<u8>) {
         self.add_part(line, true, text);
         if self.has_prefix() && !line.ends_with(b"\n") {
             text.push(b'\n');
@@ -73,7 +73,7 @@ impl<'a> LineFormat<'a> {
     }
 
     /// Appends a line, or a part of it, to a text.
-    pub fn add_part(&self, part: &[u8], begins_line: bool, text: &mut Vec<u8>) {
+    pub(crate) fn add_part(&self, part: &[u8], begins_line: bool, text: &mut Vec<u8>) {
         if self.output == Output::Json {
             let line = part.strip_suffix(b"\n").unwrap_or(part);
             let mut json = json!({"task": self.task.id, "file": self.file.name(), "line": String::from_utf8_lossy(line)});
@@ -101,13 +101,13 @@ impl<'a> LineFormat<'a> {
 }
 
 /// Whether the lines of an output are printed to standard error.
-pub fn is_error(output: Output, file: LogFile) -> bool {
+pub(crate) fn is_error(output: Output, file: LogFile) -> bool {
     output == Output::Table && file == LogFile::Stderr
 }
 
 /// Adds data to an incomplete line, and removes and returns the complete lines. A very long line is returned in parts, which do
 /// not end within a character.
-pub fn take_lines(line: &mut Vec<u8>, data: &[u8]) -> Vec<u8> {
+pub(crate) fn take_lines(line: &mut Vec<u8>, data: &[u8]) -> Vec<u8> {
     let before = line.len();
     line.extend_from_slice(data);
     let whole = match data.iter().rposition(|byte| *byte == b'\n') {
@@ -139,7 +139,7 @@ pub fn write_out(text: &[u8], is_error: bool) -> Result<(), Unwritable> {
 }
 
 /// Prints a message between the output of tasks, on a separate thread as [`write_all`] does.
-pub async fn print_note(note: String) {
+pub(crate) async fn print_note(note: String) {
     let _only_a_message = spawn_blocking(move || terminal::print_error(&note)).await;
 }
 

@@ -47,18 +47,13 @@ impl LogTask {
         Self { id, agent, instance: None, end: None, container: None }
     }
 
-    /// Returns the task with this container, if one is given.
-    pub fn in_container(self, name: Option<&str>) -> Self {
-        Self { container: name.map(str::to_owned).or(self.container), ..self }
-    }
-
     /// Returns the task with this container, or with the masters' choice, whichever one has failed.
-    pub fn with_container(self, name: Option<&str>) -> Self {
+    pub(crate) fn with_container(self, name: Option<&str>) -> Self {
         Self { container: name.map(str::to_owned), ..self }
     }
 
     /// Returns the REST path of a file or a directory of the task.
-    pub fn files_path(&self, path: &str) -> String {
+    pub(crate) fn files_path(&self, path: &str) -> String {
         format!("/v1/files/{}?path={}{}", self.id, url_segment(path), self.location())
     }
 
@@ -100,7 +95,7 @@ impl LogTask {
     }
 
     /// Returns the previous attempt of its instance, assuming that it ran on the same agent.
-    pub fn attempt_before(&self) -> Option<Self> {
+    pub(crate) fn attempt_before(&self) -> Option<Self> {
         let (instance, number) = split_task_id(&self.id);
         (number > 1).then(|| Self { id: format!("{instance}._app.{}", number - 1), ..self.without_end() })
     }
@@ -119,7 +114,7 @@ impl LogTask {
     }
 
     /// Returns the task of a failure, with the container that has failed.
-    pub fn of_failure(failure: &FailureInfo) -> Self {
+    pub(crate) fn of_failure(failure: &FailureInfo) -> Self {
         Self {
             end: non_empty(&failure.reason),
             container: failure.container.clone(),
@@ -131,7 +126,7 @@ impl LogTask {
 /// The tasks whose logs are still to be printed. The attempts of an instance are printed one after the other, so that the last
 /// line comes from the last attempt.
 #[derive(Debug, Default)]
-pub struct LogQueue {
+pub(crate) struct LogQueue {
     /// The tasks, each with the number of lines that are wanted of it, if not all are.
     pub waiting: Vec<(LogTask, Option<u32>)>,
     /// The instances whose logs are being printed.
@@ -141,7 +136,7 @@ pub struct LogQueue {
 impl LogQueue {
     /// Removes and returns the first waiting task whose instance has no log that is being printed. [`Self::end`] must be called
     /// when the log of the task was printed.
-    pub fn begin_next(&mut self) -> Option<(LogTask, Option<u32>)> {
+    pub(crate) fn begin_next(&mut self) -> Option<(LogTask, Option<u32>)> {
         let is_due =
             |(task, _): &(LogTask, _)| self.printing.iter().all(|instance| instance != task.instance_id());
         let position = self.waiting.iter().position(is_due)?;
@@ -167,22 +162,13 @@ fn non_empty(text: &str) -> Option<String> {
 }
 
 /// Splits the id of a task into that of its instance and the number of the attempt.
-pub fn split_task_id(id: &str) -> (&str, u32) {
+pub(crate) fn split_task_id(id: &str) -> (&str, u32) {
     id.rsplit_once("._app.").map_or((id, 0), |(instance, number)| (instance, number.parse().unwrap_or(0)))
 }
 
 /// Returns the REST path of an output of a task, with a query.
 pub fn log_path(task: &LogTask, file: LogFile) -> String {
     format!("/v1/logs/{}?file={}{}", task.id, file.name(), task.location())
-}
-
-/// Returns those tasks of an app that have been started, or whose `container` has.
-pub fn started_tasks(app: &ListedApp, container: Option<&str>) -> Vec<LogTask> {
-    let tasks = app.tasks.iter().flatten();
-    let started = tasks.filter(|task| {
-        task.restarts.is_some() || state_of(task.state(), &task.containers, container).has_started()
-    });
-    started.map(|task| LogTask::of_app(task).in_container(container)).collect()
 }
 
 /// Returns whether a task of a run has been started.
@@ -196,7 +182,7 @@ pub fn tasks_of_run(run: &RunDetails) -> Vec<LogTask> {
 }
 
 /// Returns those tasks of a run that have been started, or whose `container` has.
-pub fn started_in_run(run: &RunDetails, container: Option<&str>) -> Vec<LogTask> {
+pub(crate) fn started_in_run(run: &RunDetails, container: Option<&str>) -> Vec<LogTask> {
     let started =
         run.tasks.iter().filter(|task| state_of(task.status(), &task.containers, container).has_started());
     started.map(LogTask::of_run).collect()
@@ -208,7 +194,7 @@ pub fn is_removed(run: &RunDetails, task: &LogTask) -> bool {
 }
 
 /// Returns the latest task of each instance of a run, also those that have not been started.
-pub fn latest_tasks(run: &RunDetails) -> Vec<LogTask> {
+pub(crate) fn latest_tasks(run: &RunDetails) -> Vec<LogTask> {
     let mut latest = BTreeMap::<String, LogTask>::new();
     for task in run.tasks.iter().map(LogTask::of_run).filter(|task| !is_removed(run, task)) {
         let is_later = |known: &LogTask| split_task_id(&known.id).1 < split_task_id(&task.id).1;
@@ -220,7 +206,7 @@ pub fn latest_tasks(run: &RunDetails) -> Vec<LogTask> {
 }
 
 /// Returns the id of the latest task of an index in the run `id`, or in the earlier run in which it has succeeded.
-pub async fn task_of_index(master: &MasterClient, id: &str, index: u32) -> anyhow::Result<String> {
+pub(crate) async fn task_of_index(master: &MasterClient, id: &str, index: u32) -> anyhow::Result<String> {
     let not_array = || anyhow::anyhow!("{id} is not the run of a job array, so it has no indexes");
     let own = run_id(id).ok_or_else(not_array)?;
     let run: RunDetails = master.get(&run_path(&own)).await?;
@@ -262,13 +248,13 @@ async fn earlier_success(master: &MasterClient, rerun: &RunId, index: u32) -> an
 }
 
 /// Returns the ids of the tasks of a run that have not ended; none if the run has its result.
-pub fn unended_tasks(run: &RunDetails) -> BTreeSet<String> {
+pub(crate) fn unended_tasks(run: &RunDetails) -> BTreeSet<String> {
     let unended = run.tasks.iter().filter(|task| run.completed_at.or(task.completed_at).is_none());
     unended.map(|task| task.id.clone()).collect()
 }
 
 /// Returns how many tasks of a run have ended before they were found.
-pub fn unseen_tasks(run: &RunDetails, known: &[String]) -> usize {
+pub(crate) fn unseen_tasks(run: &RunDetails, known: &[String]) -> usize {
     let tasks = tasks_of_run(run);
     if tasks.len() < GANG_ATTEMPTS_KEPT_MAX {
         return 0;
@@ -278,7 +264,7 @@ pub fn unseen_tasks(run: &RunDetails, known: &[String]) -> usize {
 }
 
 /// Returns the last task of an app that has failed, or whose command has ended with status 0.
-pub fn last_failed_task(app: &ListedApp) -> Option<LogTask> {
+pub(crate) fn last_failed_task(app: &ListedApp) -> Option<LogTask> {
     app.last_failure.as_ref().map(LogTask::of_failure)
 }
 

@@ -2,9 +2,9 @@
 
 pub mod log_lines;
 pub mod log_tasks;
-pub mod older_masters;
 mod search;
 mod stream;
+pub mod unrecorded;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::lookups::ids::{find_logged, is_short};
 use crate::lookups::jobs::run_id;
 
 /// Pause before a broken log stream is opened again.
-pub const RESUME_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const RESUME_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum time to resume a log: a leader has to be elected, and the task's agent has to find it.
 pub const RESUME_MAX: Duration = Duration::from_secs(30);
 /// Number of characters that are shown of each last line of a task that has ended. It may have megabytes.
@@ -81,14 +81,14 @@ pub async fn print(
 }
 
 /// What [`follow_task`] has done.
-pub struct FollowedLog {
+pub(crate) struct FollowedLog {
     pub has_stdout: bool,
     /// An error if it is incomplete.
     pub result: anyhow::Result<()>,
 }
 
 /// Prints the log of a task to its end: both outputs, or `only` one.
-pub async fn follow_task(
+pub(crate) async fn follow_task(
     master: &MasterClient,
     output: Output,
     task: &str,
@@ -101,7 +101,7 @@ pub async fn follow_task(
 }
 
 /// Whether a master has answered that the agent of the task is lost, so that its output is not waited for.
-pub fn is_agent_lost(error: &anyhow::Error) -> bool {
+pub(crate) fn is_agent_lost(error: &anyhow::Error) -> bool {
     refusal(error).is_some_and(|refused| refused.lacks_agent)
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use api::{AppOutline, LogEntry, OneApp};
-use base::cold::ColdCollect;
 use base::ids::TaskId;
 use client::{MasterClient, StatusCode, app_path};
 use futures_util::StreamExt;
@@ -20,7 +19,7 @@ use crate::output::terminal;
 const ENTRIES_PER_WRITE: usize = 512;
 
 /// Says so if the options cover less than they seem to. `found` is what the id stands for.
-pub fn print_scope(args: &LogsArgs, found: &str) {
+pub(crate) fn print_scope(args: &LogsArgs, found: &str) {
     let needs_archive = args.search.until.is_some() || args.search.grep.is_some();
     if args.follow || args.previous || !needs_archive && args.since.is_none() {
         return;
@@ -66,14 +65,7 @@ pub async fn print(
     while let Some(lines) = chunks.next().await {
         for line in lines {
             let entry: LogEntry = serde_json::from_str(&line.context("the search broke off")?)?;
-            // Such an entry comes before all lines.
-            if !needs_archive && entry.gap.as_deref() == Some(LogEntry::OUTDATED) {
-                terminal::print_error(&format!(
-                    "replaced tasks are left out, because the agent on {} is older than 0.5",
-                    entry.host
-                ));
-                return Ok(false);
-            }
+
             is_complete &= entry.gap.is_none();
             entries.push(entry);
         }
@@ -126,7 +118,7 @@ impl Scope {
         } else if let Some(run) = run_id(id) {
             let tasks = tasks_of_run(&master.get(&run_path(&run)).await.unwrap_or_default());
             let names: BTreeMap<_, _> =
-                tasks.into_iter().filter_map(|task| Some((task.id, task.instance?))).cold_collect();
+                tasks.into_iter().filter_map(|task| Some((task.id, task.instance?))).collect();
             if names.is_empty() { Self::OneInstance } else { Self::Instances(names) }
         } else if id != "/"
             && let Ok(OneApp { app }) = master.get::<OneApp<AppOutline>>(&app_path(id)).await

@@ -5,7 +5,6 @@ use std::mem;
 use std::time::Instant;
 
 use anyhow::{Context, bail};
-use base::cold::ColdCollect;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use client::{BodyStream, MasterClient, StatusCode};
@@ -16,10 +15,9 @@ use spec::streams::log_time::parse_line_time;
 
 use super::log_lines::{LineFormat, is_error, print_note, take_lines, write_all};
 use super::log_tasks::LogTask;
-use super::{ProjectLog, RESUME_MAX, RESUME_PAUSE, Subject, older_masters};
+use super::{ProjectLog, RESUME_MAX, RESUME_PAUSE, Subject};
 use crate::args::{LogFile, LogsArgs, Output};
 use crate::inside_tasks::containers::{self, OutlineContainer};
-use crate::lookups::cluster::require_0_6;
 
 /// A line as it is printed, and whether it goes to standard error.
 type Text = (Vec<u8>, bool);
@@ -33,7 +31,7 @@ struct Log {
     /// The last line, until it is complete.
     line: Vec<u8>,
     is_within_line: bool,
-    is_untimed: bool,
+
     has_lines: bool,
     has_ended: bool,
 }
@@ -91,7 +89,7 @@ impl<'a> LogPrinter<'a> {
         }
     }
 
-    pub fn has_printed_stdout(&self) -> bool {
+    pub(crate) fn has_printed_stdout(&self) -> bool {
         self.logs.iter().any(|log| log.has_lines && log.announced.file == LogFile::Stdout.name())
     }
 
@@ -107,19 +105,7 @@ impl<'a> LogPrinter<'a> {
                     broken_at = None;
                     self.print_response(chunks).await?
                 }
-                Err(error)
-                    if error.has_status(StatusCode::NOT_FOUND)
-                        && require_0_6(master, "it").await.is_err() =>
-                {
-                    return older_masters::print(
-                        master,
-                        self.output,
-                        self.args,
-                        self.subject,
-                        self.project.as_ref(),
-                    )
-                    .await;
-                }
+
                 // It was removed meanwhile.
                 Err(error)
                     if error.has_status(StatusCode::NOT_FOUND)
@@ -257,8 +243,8 @@ impl<'a> LogPrinter<'a> {
 
     async fn catch_up(&mut self) -> anyhow::Result<()> {
         let tails = self.tails.take().into_iter().flat_map(|(tails, _)| tails.into_values().flatten());
-        self.unwritten.extend(tails.cold_collect::<BTreeMap<_, _>>().into_values());
-        let listed = self.numbered.values().copied().cold_collect::<BTreeSet<_>>();
+        self.unwritten.extend(tails.collect::<BTreeMap<_, _>>().into_values());
+        let listed = self.numbered.values().copied().collect::<BTreeSet<_>>();
         for place in 0..self.logs.len() {
             if !listed.contains(&place) && !self.logs[place].has_ended {
                 let name = self.name(&self.logs[place].announced);
@@ -304,10 +290,7 @@ impl<'a> LogPrinter<'a> {
             }
             StreamFrame::Log(LogFrame::End) => self.end(place, None).await?,
             StreamFrame::Missing(reason) => self.end(place, Some(reason)).await?,
-            StreamFrame::Untimed if self.args.timestamps => {
-                bail!("the agent of a task is too old for --timestamps")
-            }
-            StreamFrame::Untimed => log.is_untimed = true,
+
             _ => {}
         }
         Ok(())
@@ -344,8 +327,7 @@ impl<'a> LogPrinter<'a> {
         }
         for line in lines.split_inclusive(|byte| *byte == b'\n') {
             let is_within_line = mem::replace(&mut log.is_within_line, !line.ends_with(b"\n"));
-            let time =
-                parse_line_time(line).filter(|_| !(is_within_line || log.is_untimed || self.args.timestamps));
+            let time = parse_line_time(line).filter(|_| !(is_within_line || self.args.timestamps));
             let mut text = (Vec::new(), is_error(self.output, file));
             format.add_line(&line[time.map_or(0, |(_, length)| length)..], &mut text.0);
             log.has_lines = true;

@@ -8,17 +8,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use api::{AuthorityInfo, MasterList, NewAccessToken};
-use base::cold::ColdSort;
 use base::ids::KeyId;
 use client::{MasterAddress, MasterClient, Method};
 use serde_json::json;
+use system::shell::quote;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::args::{ClientArgs, INSTALLED_SOCKET, Output};
 use crate::connection::{self, CONNECT_TIMEOUT, SYSTEM_CA};
 use crate::contexts::settings_file;
-use crate::host::shell::quote;
 use crate::output::table::print_json;
 use crate::output::terminal;
 
@@ -60,7 +59,7 @@ async fn direct_url(master: &MasterClient, own: &MasterAddress, has_tls: bool) -
         return Ok(own.name.clone());
     }
     let mut members = master.get::<MasterList>("/v2/masters").await?.masters;
-    members.cold_sort_by_key(|member| member.reachable != Some(true));
+    members.sort_by_key(|member| member.reachable != Some(true));
     let addresses: Vec<String> = members.into_iter().filter_map(|member| member.http).collect();
     for address in &addresses {
         if let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {

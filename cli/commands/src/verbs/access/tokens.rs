@@ -7,7 +7,6 @@ use identity::{AccessToken, JoinToken};
 use serde_json::{Value, json as value};
 
 use crate::args::{CreateTokenArgs, Output, TokenRole, TokenVerb};
-use crate::lookups::cluster;
 use crate::lookups::ids::url_segment;
 use crate::output::listing::parse;
 use crate::output::table::{print_done, print_json, table, text};
@@ -63,7 +62,6 @@ pub(super) async fn request(master: &MasterClient, args: &CreateTokenArgs) -> an
     let CreateTokenArgs { role, name, group, unix_user, reusable, ttl } = args;
     if unix_user.is_some() {
         ensure!(!role.is_for_machines(), "tokens of machines have no --unix-user");
-        cluster::require_0_5(master, "--unix-user").await?;
     }
     ensure!(
         !reusable || *role == TokenRole::Master,

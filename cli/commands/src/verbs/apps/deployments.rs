@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use api::{DeploymentInfo, DeploymentResult, QueuedRun, WaitInfo, WaitKind};
-use base::cold::ColdSort;
 use base::time::Timestamp;
 use client::{MasterClient, Method, app_path};
 
+use crate::args::nouns::{DeploymentsVerb, QueueVerb};
 use crate::args::{DeploymentsArgs, Output, QueueArgs, YELLOW};
 use crate::lookups::deployments::{QUEUE_PATH, QueuedApp, created_apps, queue_items, running_deployments};
 use crate::lookups::ids::{find_deployment, short_deployment};
@@ -70,13 +70,17 @@ pub async fn promote(master: &MasterClient, output: Output, app: &str) -> anyhow
 
 /// Lists running deployments, or cancels or retries one.
 pub async fn deployments(master: &MasterClient, output: Output, args: DeploymentsArgs) -> anyhow::Result<()> {
-    if let Some(id) = args.cancel {
-        return cancel(master, output, &find_deployment(master, &id).await?, args.force).await;
-    }
-    if let Some(id) = args.retry {
-        return retry(master, output, &find_deployment(master, &id).await?).await;
-    }
-    show(output, args.list.watch, async || list_deployments(master, output).await).await
+    let list = match args.verb {
+        Some(DeploymentsVerb::Cancel { deployment, force }) => {
+            return cancel(master, output, &find_deployment(master, &deployment).await?, force).await;
+        }
+        Some(DeploymentsVerb::Retry { deployment }) => {
+            return retry(master, output, &find_deployment(master, &deployment).await?).await;
+        }
+        Some(DeploymentsVerb::List(list)) => list,
+        None => args.list,
+    };
+    show(output, list.watch, async || list_deployments(master, output).await).await
 }
 
 async fn list_deployments(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {
@@ -126,10 +130,12 @@ pub fn wait_line(wait: &WaitInfo, now: Timestamp) -> String {
 
 /// Lists what waits to be started, or ends the launch delay of an app.
 pub async fn queue(master: &MasterClient, output: Output, args: QueueArgs) -> anyhow::Result<()> {
-    if let Some(app) = args.retry {
-        return end_delay(master, output, &app).await;
-    }
-    show(output, args.list.watch, async || list_queue(master, output).await).await
+    let list = match args.verb {
+        Some(QueueVerb::Retry { app }) => return end_delay(master, output, &app).await,
+        Some(QueueVerb::List(list)) => list,
+        None => args.list,
+    };
+    show(output, list.watch, async || list_queue(master, output).await).await
 }
 
 /// Ends the launch delay of an app.
@@ -179,9 +185,7 @@ fn queue_lines(items: &[QueuedApp], runs: &BTreeMap<String, QueuedRun>, now: Tim
         )
     });
     let mut waiting: Vec<_> = apps.chain(runs).collect();
-    waiting.cold_sort_by_key(|(.., standing)| {
-        standing.and_then(|standing| standing.position).unwrap_or(u64::MAX)
-    });
+    waiting.sort_by_key(|(.., standing)| standing.and_then(|standing| standing.position).unwrap_or(u64::MAX));
     let mut rows = table(&["APP OR RUN", "WAITING", "SINCE", "BACK-OFF"]);
     for (cells, title, reason, standing) in waiting {
         rows.add_row(cells);

@@ -12,7 +12,6 @@ use api::{
     AppOutline, AppStatus, AppsBelow, DeploymentInfo, DeploymentResult, FailureInfo, ListedApp, OneApp,
     VersionStatus, WaitInfo,
 };
-use base::cold::ColdCollect;
 use base::time::Timestamp;
 use client::{ClientError, MasterClient, Method, StatusCode, app_path};
 use serde_json::{Value, json};
@@ -52,7 +51,11 @@ pub async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listi
 }
 
 /// Lists the apps of a group.
-pub async fn list_group(master: &MasterClient, output: Output, group: &str) -> anyhow::Result<Listing> {
+pub(crate) async fn list_group(
+    master: &MasterClient,
+    output: Output,
+    group: &str,
+) -> anyhow::Result<Listing> {
     let apps = take_field(master.get(&below(group)).await?, "*");
     with_waits(master, output, apps).await
 }
@@ -87,9 +90,9 @@ fn app_lines(
         waits.entry(&wait.app).or_insert(wait);
     }
     let queued = queue.iter().filter(|item| item.reason.is_some());
-    let queued: BTreeMap<&String, &QueuedApp> = queued.map(|item| (&item.app.id, item)).cold_collect();
+    let queued: BTreeMap<&String, &QueuedApp> = queued.map(|item| (&item.app.id, item)).collect();
     let stopped = deployments.iter().filter(|one| stopping_failure(one).is_some());
-    let stopped: BTreeSet<&String> = stopped.map(|one| &one.id).cold_collect();
+    let stopped: BTreeSet<&String> = stopped.map(|one| &one.id).collect();
     for app in apps {
         let AppOutline { id, cpus, mem, .. } = &app.definition;
         let reasons = wait_reasons(app, queued.get(id).copied(), waits.get(id).copied());
@@ -216,7 +219,7 @@ fn health(app: &ListedApp) -> String {
     if app.definition.health_checks.is_empty() { "-".to_owned() } else { number(healthy_tasks(app)) }
 }
 
-/// Older masters have only Marathon's number, which contains tasks that are being ended.
+/// Unlike Marathon's number, it leaves out tasks that are being ended.
 fn healthy_tasks(app: &ListedApp) -> u64 {
     app.tasks_serving.map(|count| count as u64).or(app.tasks_healthy).unwrap_or(0)
 }
@@ -324,7 +327,7 @@ async fn definition(master: &MasterClient, app: &str, version: &str) -> Result<V
 }
 
 /// Prints the current definition of an app or a pod as `clusterctl deploy` takes it.
-pub async fn print_definition(master: &MasterClient, app: &str) -> anyhow::Result<()> {
+pub(crate) async fn print_definition(master: &MasterClient, app: &str) -> anyhow::Result<()> {
     let found: OneApp<AppOutline> = get_of_app(master, app, &app_path(app)).await?;
     let shown = definition(master, app, &text(found.app.definition.version)).await?;
     let mut document = spec::app::pod::document_of_shown(&shown).unwrap_or(shown);
@@ -364,6 +367,9 @@ fn instances_after_rollback(status: &AppStatus, now: u64, is_named: bool) -> Str
     format!("the number of its tasks stays {now}{hint}")
 }
 
+/// After so many failures `restart` gives up, as `deploy` does by default.
+const FAILURES_MAX: u32 = 3;
+
 /// Replaces every task of an app.
 pub async fn restart(
     master: &MasterClient,
@@ -375,7 +381,7 @@ pub async fn restart(
     let mut path = format!("{}/restart?force={}", app_path(app), args.force);
     let answer = change(master, Method::POST, &mut path, Some(&json!({}))).await;
     let answer = explain_missing(master, app, answer).await?;
-    wait_for_deployment(master, output, AcceptedChange::update(&answer, [app]), args, 0).await
+    wait_for_deployment(master, output, AcceptedChange::update(&answer, [app]), args, FAILURES_MAX).await
 }
 
 /// Removes apps. Marathon forces removals by default; here `--force` has to be given if a deployment of other apps too is in
@@ -413,7 +419,7 @@ pub async fn remove(
 }
 
 /// Removes groups with everything in them.
-pub async fn remove_groups(
+pub(crate) async fn remove_groups(
     master: &MasterClient,
     output: Output,
     groups: &[String],

@@ -153,7 +153,7 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
         )
     }));
     let mut rows = table(&["PROBLEM", "WHERE", "SINCE"]);
-    let (causes, causes_left_out) = causes(status);
+    let (causes, causes_left_out) = (&status.causes, status.causes_left_out);
     for CauseInfo { severity, problem, affects, affects_left_out } in causes.iter().take(PROBLEMS_SHOWN) {
         // Programs see how bad it is if the app does not serve.
         let severity = if problem.unknown { "unknown" } else { &**severity };
@@ -178,19 +178,6 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
     lines.extend(left_out(further, "problems; `clusterctl status --output json` has up to 100"));
     lines.extend(recovery::step_lines(&status.recovery));
     lines
-}
-
-/// Returns the problems by their causes, and the number of further ones. Masters of 0.3 do not group them.
-fn causes(status: &ClusterStatus) -> (Vec<CauseInfo>, usize) {
-    let alone = |problem: &ProblemInfo| CauseInfo {
-        severity: problem.severity.clone(),
-        problem: problem.clone(),
-        ..CauseInfo::default()
-    };
-    match status.causes.is_empty() {
-        true => (status.problems.iter().map(alone).collect(), status.problems_left_out),
-        false => (status.causes.clone(), status.causes_left_out),
-    }
 }
 
 fn suggestion_line(SizeSuggestion { cpus, mem, reason }: &SizeSuggestion) -> String {
@@ -493,6 +480,7 @@ fn version_lines(versions: &[VersionStatus], now: Timestamp) -> Vec<String> {
         let flags = [
             (version.current, "current"),
             (version.stable, "stable"),
+            (version.rolled_back, "rolled back"),
             (version.failed, "failed"),
             (is_unproven, "not fully deployed yet"),
         ];
@@ -732,7 +720,7 @@ mod tests {
         assert!(!lines.contains("no problems"), "{lines}");
         let problem = json!({"severity": "critical", "kind": "agent", "name": "n1", "reason": "it is lost",
             "command": "clusterctl agents"});
-        let status = typed!({"problems": vec![problem; PROBLEMS_SHOWN + 2], "problemsLeftOut": 3});
+        let status = typed!({"causes": vec![json!({"severity": "critical", "problem": problem}); PROBLEMS_SHOWN + 2], "causesLeftOut": 3});
         let lines = plain(&cluster_lines(&status, now, false));
         assert!(
             lines.contains("critical  agent n1")
@@ -779,7 +767,7 @@ mod tests {
     #[test]
     fn an_app_that_may_serve_is_unknown_and_not_critical() {
         let problem = json!({"severity": "critical", "unknown": true, "kind": "app", "name": "/web"});
-        let status = typed!({"tasks": {"up": 0, "total": 6}, "tasksSilent": 6, "problems": [problem]});
+        let status = typed!({"tasks": {"up": 0, "total": 6}, "tasksSilent": 6, "causes": [{"severity": "critical", "problem": problem}]});
         let lines = plain(&cluster_lines(&status, Timestamp::default(), false));
         assert!(lines.contains("\n0/6 tasks running (6 unknown), "), "{lines}");
         assert!(lines.contains("unknown  app /web") && !lines.contains("critical"), "{lines}");

@@ -2,7 +2,7 @@
 //!
 //! The masters remember under a name which apps and groups came from the folder, so that `--prune` removes those whose
 //! files are gone, and nothing that others have made. Jobs and pushed images are part of the same release, but
-//! `--prune` removes no job. Masters of 0.5 take them one by one, so everything is checked together first.
+//! `--prune` removes no job.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,21 +10,20 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use api::{JobInfo, JobPlan, Rejections};
-use base::cold::ColdCollect;
-use client::{MasterClient, Method, StatusCode};
+use client::{MasterClient, Method};
 use serde_json::{Value, json};
 use spec::job::TEMPORARY_LABEL;
+use system::shell::quote;
 
-use super::deploy::{require_support, wait_and_print_urls};
+use super::deploy::wait_and_print_urls;
 use super::folder::{FolderContent, mentions};
 use crate::args::{ApplyArgs, ChangeArgs, Output, RED};
 use crate::changing::definition::SourcedDefinition;
 use crate::changing::plan::{self, PlannedChange};
 use crate::changing::releases;
 use crate::changing::uploads::files::LocalFiles;
-use crate::changing::uploads::images::{LocalImages, name_all};
+use crate::changing::uploads::images::LocalImages;
 use crate::changing::wait::AcceptedChange;
-use crate::host::shell::quote;
 use crate::output::listing::{Listing, parse};
 use crate::output::question::confirm;
 use crate::output::table::{paint, text};
@@ -70,7 +69,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     };
     let path = |prune: bool, force: bool| format!("/v1/apply?{}", query(prune, force));
     let documents: Value = definitions.iter().map(|definition| definition.json.clone()).collect();
-    require_support(master, &documents).await?;
+
     // A file that cannot be read is not gone.
     let prunes = args.prune && errors.is_empty();
     match rejections(master, &query(prunes, true), &all).await {
@@ -95,10 +94,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     // Before the plan, which shows the apps that get a new image.
     let with_jobs: Value = all.iter().map(|definition| definition.json.clone()).collect();
     let images = LocalImages::of(push, only_plan).upload(master, &with_jobs).await?;
-    let is_whole = releases::read(master, "/").await?.takes_releases;
-    if !is_whole {
-        name_all(master, &images).await?;
-    }
+
     let job_plans = plan_jobs(master, &jobs, strict).await?;
     let planned: Vec<JobPlan> = parse(&job_plans)?;
     let changed_jobs: Vec<&SourcedDefinition> = jobs
@@ -122,40 +118,29 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     }
     let release = releases::query(&args.change.release, Some(&folder));
     let saved = Vec::from_iter(jobs.iter().map(|job| &job.json));
-    let (path, documents) = match is_whole {
-        true => (
-            format!("/v1/release?{}", query(args.prune, wait.force)),
-            json!({"apps": documents, "jobs": saved, "images": images}),
-        ),
-        false => (path(args.prune, wait.force), documents),
-    };
+    let path = format!("/v1/release?{}", query(args.prune, wait.force));
+    let documents = json!({"apps": documents, "jobs": saved, "images": images});
     let mut change = PlannedChange::ask(master, path + &release, &documents).await?;
     change.plan.jobs = planned;
-    let (changed, removed) = (change.changed_apps(), change.removed_apps());
+    let removed = change.removed_apps();
     if output == Output::Table {
         plan::lines(&change.plan).iter().for_each(|line| terminal::print(line));
     }
     change.check_data(wipe)?;
     if output == Output::Table {
-        let changes_something =
-            !changed.is_empty() || !removed.is_empty() || !changed_jobs.is_empty() || change.changes_groups();
+        let changes_something = change.changes_apps()
+            || !removed.is_empty()
+            || !changed_jobs.is_empty()
+            || change.changes_groups();
         if changes_something && !args.yes && !confirm("make these changes? (y or n)").await? {
-            let images =
-                if push && !is_whole { ", except that pushed images stay in the cluster" } else { "" };
-            terminal::print_error(&format!("nothing was changed{images}"));
+            terminal::print_error("nothing was changed");
             return Ok(ExitCode::FAILURE);
         }
     }
     local_files.upload(master).await?;
     let answer = change.send().await?;
-    for job in changed_jobs.into_iter().filter(|_| !is_whole) {
-        let saved = crate::lookups::jobs::put_job(master, &job.json, true).await;
-        let partly = || {
-            format!("{}: this job and those after it are not saved; apply the folder again", job.beginning())
-        };
-        saved.with_context(partly)?;
-    }
-    let accepted = AcceptedChange::of_many(&answer, shown, changed, removed);
+
+    let accepted = AcceptedChange::of_many(&answer, shown, change.apps(), removed);
     wait_and_print_urls(master, output, accepted, &wait, max_failures).await
 }
 
@@ -174,11 +159,7 @@ pub(super) async fn rejections(
 ) -> anyhow::Result<Vec<String>> {
     let documents: Value = all.iter().map(|definition| definition.json.clone()).collect();
     let answer: Rejections =
-        match master.call(Method::POST, &format!("/v1/plan/apply?{query}"), Some(&documents)).await {
-            // Masters before 0.4 lack this check. Their plans still find most errors.
-            Err(error) if error.has_status(StatusCode::NOT_FOUND) => return Ok(Vec::new()),
-            answer => answer?,
-        };
+        master.call(Method::POST, &format!("/v1/plan/apply?{query}"), Some(&documents)).await?;
     let mut found = Vec::new();
     for rejection in answer.rejections {
         let definition = rejection.index.and_then(|index| all.get(index));
@@ -219,7 +200,7 @@ async fn name_without_file(master: &MasterClient, pruning_path: &str, documents:
 /// Names the jobs that have no file. The masters do not remember which jobs came from the folder, so these jobs may belong to
 /// other users, and all of them stay.
 async fn name_other_jobs(master: &MasterClient, jobs: &[SourcedDefinition]) {
-    let own: BTreeSet<String> = jobs.iter().map(|job| text(job.json["id"].as_str())).cold_collect();
+    let own: BTreeSet<String> = jobs.iter().map(|job| text(job.json["id"].as_str())).collect();
     // Without an answer none is named, as above.
     let saved: Vec<JobInfo> = master.get("/v1/jobs").await.unwrap_or_default();
     let is_kept = |job: &JobInfo| job.labels.get(TEMPORARY_LABEL).is_none_or(|label| label != "true");

@@ -8,7 +8,7 @@ use api::{AppOutline, OneApp};
 use client::{MasterClient, Method, app_path};
 use serde_json::Value;
 use spec::app::group;
-use spec::app::pod::is_pod_document;
+use system::shell::quote;
 
 use super::apply;
 use crate::args::{ChangeArgs, DeployArgs, Output, WaitArgs};
@@ -19,10 +19,8 @@ use crate::changing::releases;
 use crate::changing::uploads::files::LocalFiles;
 use crate::changing::uploads::images::LocalImages;
 use crate::changing::wait::{AcceptedChange, wait_for_deployment};
-use crate::host::shell::quote;
 use crate::host::text_file::shown_name;
 use crate::lookups::apps::is_deploying;
-use crate::lookups::cluster::{require_0_4, require_0_5};
 use crate::lookups::routes::print_urls;
 use crate::output::terminal;
 
@@ -38,7 +36,6 @@ pub async fn run(master: &MasterClient, output: Output, args: DeployArgs) -> any
         if args.change.refuses_misspelt() {
             definition.refuse_misspelt()?;
         }
-        require_support(master, &definition.json).await?;
         files.add(&mut definition.json, file).await?;
         definitions.push(definition);
     }
@@ -105,43 +102,6 @@ fn group_path(id: &str) -> String {
     format!("/v2/groups{}", if id.starts_with('/') { id } else { "" })
 }
 
-/// Fails if a document has what the masters are too old for. They would ignore `perAgent` and `routes`, and take a pod for an app
-/// without a command.
-pub async fn require_support(master: &MasterClient, document: &Value) -> anyhow::Result<()> {
-    if has_route_rules(document) {
-        require_0_5(master, "the rules of routes").await?;
-    }
-    let Some(what) = recent_feature(document) else { return Ok(()) };
-    require_0_4(master, what).await
-}
-
-/// Whether a document has a route that masters of 0.4 would serve without its rules.
-fn has_route_rules(document: &Value) -> bool {
-    let has_rules = |route: &Value| {
-        let read = serde_json::from_value::<spec::app::RouteDefinition>(route.clone());
-        // Only rules have short forms, which the stored form lacks.
-        read.map_or(true, |route| route.has_fields_after_0_4())
-    };
-    match document {
-        Value::Array(list) => list.iter().any(has_route_rules),
-        app if app["routes"].as_array().is_some_and(|routes| routes.iter().any(has_rules)) => true,
-        group => ["apps", "groups"].iter().filter_map(|key| group.get(key)).any(has_route_rules),
-    }
-}
-
-/// Names something in a document, at any depth of groups, that masters before 0.4 do not know.
-fn recent_feature(document: &Value) -> Option<&'static str> {
-    match document {
-        Value::Array(list) => list.iter().find_map(recent_feature),
-        pod if is_pod_document(pod) => Some("pods"),
-        app if app["perAgent"] == true => Some("`perAgent`"),
-        app if app["restartTogether"] == true => Some("`restartTogether`"),
-        app if app["routes"].get(0).is_some() => Some("`routes`"),
-        app if app["files"].get(0).is_some() => Some("`files`"),
-        group => ["apps", "groups"].iter().find_map(|key| recent_feature(group.get(key)?)),
-    }
-}
-
 /// Whether the document of an app or a pod leaves the number of instances open.
 fn omits_instances(document: &Value) -> bool {
     document["instances"].is_null() && document["scaling"]["instances"].is_null()
@@ -183,7 +143,7 @@ async fn deploy_apps(
 }
 
 /// Waits for a deployment, and then prints where the load balancer serves its apps.
-pub async fn wait_and_print_urls(
+pub(crate) async fn wait_and_print_urls(
     master: &MasterClient,
     output: Output,
     change: AcceptedChange,
@@ -232,8 +192,7 @@ async fn deploy_group(
     let mut change = PlannedChange::ask(master, path + release, document).await?;
     plan::removal_lines(&change.plan).iter().for_each(|line| terminal::print_error(line));
     change.check_data(wipe)?;
-    let (changed, removed) = (change.changed_apps(), change.removed_apps());
-    let accepted = AcceptedChange::of_many(&change.send().await?, id, changed, removed);
+    let accepted = AcceptedChange::of_many(&change.send().await?, id, change.apps(), change.removed_apps());
     wait_and_print_urls(master, output, accepted, &wait, max_failures).await
 }
 

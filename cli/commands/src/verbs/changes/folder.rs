@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
-use base::cold::ColdSort;
 use spec::reader::{self, SourceNode};
 
 use super::deploy;
@@ -45,7 +44,7 @@ fn paths_in(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(folder).with_context(cannot_read)?;
     let mut entries = entries.collect::<Result<Vec<_>, _>>().with_context(cannot_read)?;
     entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
-    entries.cold_sort_by_key(std::fs::DirEntry::file_name);
+    entries.sort_by_key(std::fs::DirEntry::file_name);
     let mut paths = Vec::new();
     for entry in entries {
         let path = entry.path();
@@ -73,7 +72,7 @@ fn shipped_by(path: &Path) -> Vec<PathBuf> {
 
 /// What the files of a folder contain.
 #[derive(Debug, Default)]
-pub struct FolderContent {
+pub(crate) struct FolderContent {
     /// Number of files that were not skipped.
     pub files: usize,
     /// Apps, pods and groups.
@@ -223,7 +222,7 @@ fn names_app(text: &str) -> bool {
 }
 
 /// Whether a text has the name of an app as a word.
-pub fn mentions(text: &str, app: &str) -> bool {
+pub(crate) fn mentions(text: &str, app: &str) -> bool {
     let name = app.rsplit('/').next();
     text.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '.')).any(|word| Some(word) == name)
 }

@@ -201,7 +201,7 @@ async fn drain(
 ) -> anyhow::Result<()> {
     let agent = find(master, name).await?;
     let path = agent_path(&agent);
-    // An older master has no list of volumes, and would ignore the option.
+
     let moved = if move_volumes { volumes::on_agent(master, &agent.id).await? } else { Vec::new() };
     let option = if move_volumes { "&moveVolumes=true" } else { "" };
     let force = if force { "&force=true" } else { "" };

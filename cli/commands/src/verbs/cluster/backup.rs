@@ -14,10 +14,10 @@ use futures_util::StreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json as value;
 use system::files::AtomicFile;
+use system::shell::quote;
 use tokio::sync::mpsc;
 
 use crate::args::{BackupArgs, BackupsVerb, Output};
-use crate::host::shell::quote;
 use crate::output::table::print_json;
 use crate::output::terminal;
 

@@ -51,7 +51,7 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
         certificates(authority).lines().for_each(terminal::print);
     } else {
         terminal::print(
-            "no backup has its key: save it with `clusterctl ca export-key FILE --data-dir DIR` on the machine of a master",
+            "state files lack its key: save it with `clusterctl ca export-key FILE --data-dir DIR` on the machine of a master",
         );
     }
     Ok(())

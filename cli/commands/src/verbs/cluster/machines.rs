@@ -14,14 +14,8 @@ use crate::output::table::{paint, table, text};
 pub async fn run(master: &MasterClient, output: Output, verb: Option<MachinesVerb>) -> anyhow::Result<()> {
     if let Some(MachinesVerb::Forecast { machine }) = verb {
         let query = machine.map(|name| format!("?machine={}", url_segment(&name))).unwrap_or_default();
-        let answer = match master.get_optional(&format!("/v1/forecast{query}")).await? {
-            None if !query.is_empty()
-                && master.get_optional::<MachineList>("/v1/machines").await?.is_some() =>
-            {
-                anyhow::bail!("there is no such machine; `clusterctl machines` lists them")
-            }
-            answer => answer.context("these masters make no forecast; upgrade them to 0.6 or later")?,
-        };
+        let answer = master.get_optional(&format!("/v1/forecast{query}")).await?;
+        let answer = answer.context("there is no such machine; `clusterctl machines` lists them")?;
         return Listing::of(output, answer, forecast_lines)?.print();
     }
     let list = contexts::machine_list(master).await?;

@@ -2,7 +2,6 @@
 
 use anyhow::{Context, bail};
 use api::{Confirmation, MasterDetails, MasterList, MasterRole};
-use base::cold::ColdSort;
 use client::{MasterClient, Method};
 use futures_util::future::join_all;
 use serde_json::{Value, json as value};
@@ -16,8 +15,9 @@ use crate::output::terminal;
 /// Runs a verb below `masters`.
 pub async fn run(master: &MasterClient, output: Output, verb: MastersVerb) -> anyhow::Result<()> {
     match verb {
-        MastersVerb::Backup(_) | MastersVerb::Restore(_) | MastersVerb::Recover(_) => {
-            unreachable!("the verb is normalized")
+        MastersVerb::Backup(args) => super::backup::run(master, output, args).await,
+        MastersVerb::Restore(_) | MastersVerb::Recover(_) => {
+            anyhow::bail!("this verb does not talk to a master")
         }
         MastersVerb::List => show(output, false, async || list(master, output).await).await,
         MastersVerb::Remove { name } => remove(master, output, &name).await,
@@ -67,7 +67,7 @@ async fn check_reachable(client: &MasterClient, listed: &mut Value) {
 
 fn master_lines(mut answer: MasterList) -> Vec<String> {
     let mut rows = table(&["MASTER", "ID", "ROLE", "REACHABLE", "BEHIND", "DISK", "HTTP", "VERSION"]);
-    answer.masters.cold_sort_by_key(|master| (master.name.clone(), master.id));
+    answer.masters.sort_by_key(|master| (master.name.clone(), master.id));
     for master in &answer.masters {
         rows.add_row([
             text(master.name.as_ref()),

@@ -5,6 +5,7 @@ pub mod backup;
 pub mod backups;
 pub mod ca;
 pub mod events;
+pub mod firewall;
 pub mod images;
 pub mod log_shipping;
 pub mod machines;

@@ -1,6 +1,6 @@
 //! `clusterctl network`: shows, enables, disables and tests the cluster network.
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use api::{NetworkChange, NetworkCheck, NetworkStatus};
 use client::{MasterClient, Method};
 use serde_json::{Value, json};
@@ -11,11 +11,9 @@ use crate::output::listing::{Listing, parse};
 use crate::output::table::{paint, table, text};
 use crate::output::terminal;
 
-const TOO_OLD: &str = "these masters have no cluster network; upgrade them to 0.4 or later";
-
 /// Runs a verb below `network`.
 pub async fn run(master: &MasterClient, output: Output, verb: NetworkVerb) -> anyhow::Result<()> {
-    let before = master.get_optional(PATH).await?.context(TOO_OLD)?;
+    let before = master.get(PATH).await?;
     let status = match verb {
         NetworkVerb::Status => before,
         NetworkVerb::Enable { pool, port } => {

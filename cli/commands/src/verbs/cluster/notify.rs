@@ -12,10 +12,9 @@ use crate::output::listing::Listing;
 use crate::output::table::{in_one_unit, print_done, table};
 use crate::output::terminal;
 
-/// Runs a verb below `notify`.
+/// Runs a verb below `alerts`.
 pub async fn run(master: &MasterClient, output: Output, verb: NotifyVerb) -> anyhow::Result<()> {
-    let list = master.get_optional("/v1/channels").await?;
-    let list = list.context("these masters send no notifications; upgrade them to 0.5 or later")?;
+    let list = master.get("/v1/channels").await?;
     let silence = |subject: &str| format!("/v1/silences?subject={}", url_segment(subject));
     let (method, path, done) = match verb {
         NotifyVerb::Add(args) => return add(master, output, *args).await,

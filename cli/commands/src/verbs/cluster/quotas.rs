@@ -1,6 +1,6 @@
 //! `clusterctl quota`: what groups are guaranteed, what they may use, and what they hold.
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use api::{PartialAmounts, QuotaInfo, QuotaList};
 use client::{MasterClient, Method};
 use serde_json::{Map, Value, json};
@@ -65,8 +65,7 @@ fn quota_change(args: &QuotaArgs) -> anyhow::Result<Value> {
 }
 
 async fn list_quotas(master: &MasterClient, output: Output, group: &str) -> anyhow::Result<Listing> {
-    let answer = master.get_optional(&quota_path(group)).await?;
-    let answer = answer.context("these masters have no quotas; upgrade them to 0.4 or later")?;
+    let answer = master.get(&quota_path(group)).await?;
     Listing::of(output, answer, |list| quota_lines(&list))
 }
 
@@ -107,7 +106,7 @@ mod tests {
     use crate::testing::typed;
 
     fn change(options: &[&str]) -> anyhow::Result<Value> {
-        let line = [&["clusterctl", "quota", "set", "/a"], options].concat();
+        let line = [&["clusterctl", "quotas", "set", "/a"], options].concat();
         let Verb::Quota { verb: Some(QuotaVerb::Set(args)) } = Cli::try_parse_from(line)?.verb else {
             panic!()
         };

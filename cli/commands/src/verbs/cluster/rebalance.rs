@@ -8,14 +8,12 @@ use client::{MasterClient, Method, app_path};
 
 use crate::args::{Output, WaitArgs};
 use crate::changing::wait::{AcceptedChange, wait_for_deployment};
-use crate::lookups::cluster::require_0_5;
 use crate::lookups::ids::url_segment;
 use crate::output::table::print_done;
 use crate::output::terminal;
 
 /// Stops at the first restart that fails.
 pub async fn run(master: &MasterClient, output: Output, timeout: Duration) -> anyhow::Result<ExitCode> {
-    require_0_5(master, "rebalancing").await?;
     let mut last = String::new();
     loop {
         let RebalanceStep { restart, skipped } =

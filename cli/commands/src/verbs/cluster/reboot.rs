@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use api::{ForecastList, LossOutcome, MachineInfo, MachineState, RebootAnswer, RebootStage};
-use base::cold::ColdSort;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -17,7 +16,6 @@ use super::rebalance;
 use crate::args::Output;
 use crate::args::remote::RebootArgs;
 use crate::contexts::{self, parse_ssh};
-use crate::lookups::cluster::require_0_5;
 use crate::output::question::confirm;
 use crate::output::terminal;
 
@@ -46,7 +44,6 @@ pub async fn run(master: &MasterClient, output: Output, args: &RebootArgs) -> an
     let context = contexts::ACTIVE.get().filter(|context| !context.machines.is_empty());
     let context = context
         .context("reboot needs a context with SSH addresses: clusterctl contexts add NAME ssh://HOST")?;
-    require_0_5(master, "reboots").await?;
     let list = contexts::machine_list(master).await?;
 
     let chosen = choose(&list.machines, &contexts::follow(context, &list)?.machines, &args.machines)?;
@@ -57,7 +54,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RebootArgs) -> an
         ssh,
         progress: json!({}),
     }));
-    reboots.cold_sort_by_key(|Reboot { machine, .. }| {
+    reboots.sort_by_key(|Reboot { machine, .. }| {
         let is_unfinished = machine.unfinished.as_ref().is_some_and(|work| work.starts_with("reboot"));
         (!is_unfinished, machine.master.as_ref().is_some_and(|master| master.leader))
     });

@@ -1,8 +1,9 @@
 //! `clusterctl images login`, `logins` and `logout`: the logins with which agents pull private images.
 
 use std::io::{IsTerminal, Write};
+use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use api::{NewRegistryLogin, RegistryLoginList};
 use base::ids::GroupId;
 use client::{MasterClient, Method};
@@ -14,6 +15,8 @@ use crate::output::table::{age, print_done, table, text};
 use crate::output::terminal;
 
 const PATH: &str = "/v1/registry-logins";
+/// Time for a credential helper, which may ask for a passphrase.
+const HELPER_MAX: Duration = Duration::from_secs(600);
 
 pub(super) async fn log_in(
     master: &MasterClient,
@@ -22,6 +25,7 @@ pub(super) async fn log_in(
     username: Option<String>,
 ) -> anyhow::Result<()> {
     let (registry, path) = checked(place)?;
+    check_not_for_part(master, place, &registry).await?;
     let login = match username {
         Some(username) => with_password(username)?,
         None => own_or_asked(&registry).await?,
@@ -69,8 +73,14 @@ fn checked(place: &LoginPlace) -> anyhow::Result<(String, String)> {
 /// Returns the login that Docker has on this machine. Without one, a person at a terminal is asked.
 async fn own_or_asked(registry: &str) -> anyhow::Result<RegistryLogin> {
     if let Some(config) = docker_logins::config_dir() {
-        let found = docker_logins::find(&config, Some(registry)).await.map_err(|error| anyhow!(error))?;
+        let found =
+            docker_logins::find(&config, Some(registry), HELPER_MAX).await.map_err(|error| anyhow!(error))?;
         if let Some(login) = found {
+            if let Some(instead) = lasting_alternative(&login.username) {
+                bail!(
+                    "Docker's login for {registry} is a token that expires within hours, so nothing was saved. {instead}"
+                );
+            }
             return Ok(login);
         }
     }
@@ -82,6 +92,39 @@ async fn own_or_asked(registry: &str) -> anyhow::Result<RegistryLogin> {
     let mut username = String::new();
     std::io::stdin().read_line(&mut username)?;
     with_password(username.trim().to_owned())
+}
+
+/// Says what to do in place of storing a token that a cloud's tools have made. Each cloud gives these a fixed user.
+fn lasting_alternative(username: &str) -> Option<&'static str> {
+    match username {
+        "AWS" => {
+            Some("Give each agent's machine the credential helper `ecr-login`, and a role that may pull")
+        }
+        "_dcgcloud_token" | "oauth2accesstoken" => {
+            Some("Pass --username _json_key, and the key of a service account on standard input")
+        }
+        "00000000-0000-0000-0000-000000000000" => Some(
+            "Pass --username with a service principal or a token of the registry, and its password on standard input",
+        ),
+        _ => None,
+    }
+}
+
+/// A login counts for a whole registry. Who names a part of it doesn't mean to replace the login for another part.
+async fn check_not_for_part(master: &MasterClient, place: &LoginPlace, registry: &str) -> anyhow::Result<()> {
+    let address = place.registry.rsplit("://").next().unwrap_or_default();
+    let part = address.split_once('/').map_or("", |(_, path)| path.trim_matches('/'));
+    if ["", "v1", "v2"].contains(&part) {
+        return Ok(());
+    }
+    let group = GroupId::parse(place.group.as_deref().unwrap_or("/"))?.to_string();
+    let RegistryLoginList { logins } = master.get(PATH).await?;
+    ensure!(
+        logins.iter().all(|login| login.registry != registry || login.group != group),
+        "{group} already has a login for all of {registry}, so nothing was saved. To keep both, give this one to the apps that \
+         need it, with --group. To replace the other, name the registry without /{part}"
+    );
+    Ok(())
 }
 
 fn with_password(username: String) -> anyhow::Result<RegistryLogin> {

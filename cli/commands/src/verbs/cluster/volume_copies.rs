@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{bail, ensure};
 use api::{VolumeCopyInfo, VolumeCopyList};
 use client::{MasterClient, Method};
-use serde_json::{Value, json};
+use serde_json::Value;
 use system::clock::now;
 use transfer::TransferBody;
 
@@ -18,9 +18,9 @@ use crate::output::terminal;
 
 const PATH: &str = "/v1/volume-copies";
 
-/// Returns the copies as the master sent them. Masters before 0.5 have none.
+/// Returns the copies as the master sent them.
 pub(super) async fn all(master: &MasterClient) -> anyhow::Result<Value> {
-    Ok(master.get_optional(PATH).await?.map_or_else(|| json!([]), |list| take_field(list, "copies")))
+    Ok(take_field(master.get(PATH).await?, "copies"))
 }
 
 /// Returns the copy with this id, if there is one. An app may have the same name.

@@ -6,16 +6,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use api::{VolumeCopyInfo, VolumeCopyList, VolumeList};
+use api::{OneApp, TaskList, VolumeCopyInfo, VolumeCopyList, VolumeList};
 use client::{MasterClient, Method, StatusCode, app_path};
 use compose::Project;
 use compose::translate::definition::{AppDefinition, SharedMount};
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, Translation, Untranslatable, VolumeFacts};
 use serde_json::{Value, json};
-use spec::app::{DockerParameter, SharedVolume};
+use spec::app::DockerParameter;
 use transfer::TransferBody;
 
-use super::deployed::{DeployedProject, id_of, service_of};
+use super::deployed::DeployedProject;
+use super::outline::ServiceOutline;
 use super::{local, volumes};
 use crate::args::UpArgs;
 use crate::host::local_docker;
@@ -36,22 +37,20 @@ pub async fn add(
     args: &UpArgs,
 ) -> anyhow::Result<()> {
     let deployed = DeployedProject::read(master, &project.name).await?;
-    let generation =
-        deployed.services.iter().find_map(|app| app["labels"][VolumeFacts::GENERATION_LABEL].as_str());
+    let generation = deployed.definitions().find_map(|app| app.labels.get(VolumeFacts::GENERATION_LABEL));
     let mut facts = VolumeFacts {
-        generation: generation.map_or_else(|| format!(".{}", master.now().millis()), str::to_owned),
+        generation: generation.map_or_else(|| format!(".{}", master.now().millis()), String::clone),
         of_images,
         taken: volumes::names(master, &deployed.group).await?,
         ..VolumeFacts::default()
     };
     for app in deployed
-        .services
-        .iter()
-        .filter(|app| !args.renew_anon_volumes || !translation.apps.contains_key(service_of(app)))
+        .definitions()
+        .filter(|app| !args.renew_anon_volumes || !translation.apps.contains_key(app.name()))
     {
-        facts.deployed.insert(service_of(app).to_owned(), mounts_of(app));
+        facts.deployed.insert(app.name().to_owned(), app.shared_volumes.clone());
         if is_interrupted(app) {
-            facts.taken.retain(|name| !is_of(name, service_of(app)));
+            facts.taken.retain(|name| !is_of(name, app.name()));
         }
     }
     let warnings = translation
@@ -73,8 +72,8 @@ pub async fn add(
     }
     warnings.iter().for_each(|warning| local::warn(warning));
     for (service, app) in &translation.apps {
-        let is_of_0_4 = |before: &Value| before["id"] == app.id && before["restartInPlace"] != true;
-        if !args.plan && deployed.services.iter().any(is_of_0_4) {
+        let is_of_0_4 = deployed.definition(&app.id).is_some_and(|before| !before.restart_in_place);
+        if !args.plan && is_of_0_4 {
             protect(master, app, facts.of_images.get(service).map_or(&[], Vec::as_slice)).await?;
         }
         if own_mounts(app).next().is_none() || facts.deployed.contains_key(service) {
@@ -102,17 +101,13 @@ fn is_of(volume: &str, service: &str) -> bool {
     volume.starts_with(&format!("anonymous.{service}."))
 }
 
-fn mounts_of(app: &Value) -> Vec<SharedVolume> {
-    serde_json::from_value(app["sharedVolumes"].clone()).unwrap_or_default()
-}
-
 fn own_mounts(app: &AppDefinition) -> impl Iterator<Item = &SharedMount> {
     app.shared_volumes.iter().filter(|mount| mount.per_instance)
 }
 
 /// Whether [`carry_over`] may have stopped an app without finishing. The next attempt has to choose the same names.
-fn is_interrupted(app: &Value) -> bool {
-    app["instances"] == 0 && app["indexed"] != true
+fn is_interrupted(app: &ServiceOutline) -> bool {
+    app.instances == 0 && !app.indexed
 }
 
 /// Returns the volumes of the service's first container in the local Docker, by the names that they get in the cluster.
@@ -142,8 +137,8 @@ async fn left_by_compose(project: &str, service: &str, app: &AppDefinition) -> V
 
 /// Has the data in the `VOLUME`s of an app's tasks set aside when they end, also where no anonymous volume will take it over.
 async fn protect(master: &MasterClient, app: &AppDefinition, paths: &[String]) -> anyhow::Result<()> {
-    let listed: Value = master.get(&format!("{}/tasks", app_path(&app.id))).await?;
-    for task in listed["tasks"].as_array().into_iter().flatten().map(id_of) {
+    let TaskList { tasks } = master.get(&format!("{}/tasks", app_path(&app.id))).await?;
+    for task in tasks.iter().map(|task| &task.id) {
         for (number, path) in paths.iter().enumerate() {
             let path: PathBuf = Path::new("/").join(path).components().collect();
             let own = own_mounts(app).find(|mount| Path::new(&mount.target) == path);
@@ -160,28 +155,27 @@ async fn keep(master: &MasterClient, task: &str, path: &str, name: &str) -> anyh
     match master.transfer(Method::POST, &route, TransferBody::default).await {
         Err(error) if error.has_status(StatusCode::NOT_FOUND) => Ok(false),
         kept => kept.map(|_| true).with_context(|| {
-            format!("{task} is not replaced, since it could lose data in {path}: its agent must be connected, and of 0.5 or later")
+            format!("{task} is not replaced, since it could lose data in {path}: its agent must be connected")
         }),
     }
 }
 
 /// Fills new anonymous volumes with what running tasks have in Docker's, as those do that 0.4 has deployed. The tasks stop first,
 /// since many programs save their data only then.
-pub async fn carry_over(master: &MasterClient, translation: &Translation) -> anyhow::Result<()> {
+pub(crate) async fn carry_over(master: &MasterClient, translation: &Translation) -> anyhow::Result<()> {
     for (service, app) in translation.apps.iter().filter(|(_, app)| own_mounts(app).next().is_some()) {
-        let Some(answer) =
-            master.get_optional::<Value>(&format!("{}?embed=app.tasks", app_path(&app.id))).await?
+        let Some(OneApp::<ServiceOutline> { app: before }) =
+            master.get_optional(&format!("{}?embed=app.tasks", app_path(&app.id))).await?
         else {
             continue;
         };
-        let before = &answer["app"];
-        let mounted = mounts_of(before);
+        let mounted = &before.definition.shared_volumes;
         let is_new = |own: &&SharedMount| {
             mounted.iter().all(|mount| Path::new(&mount.target) != Path::new(&own.target))
         };
         let mounts: Vec<&SharedMount> = own_mounts(app).filter(is_new).collect();
         let mut awaited = BTreeSet::new();
-        for task in before["tasks"].as_array().into_iter().flatten().map(id_of) {
+        for task in before.tasks.iter().flatten().map(|task| task.id.as_str()) {
             for mount in &mounts {
                 if keep(master, task, &mount.target, &mount.name).await? {
                     awaited.insert((task, &mount.target));
@@ -199,7 +193,7 @@ pub async fn carry_over(master: &MasterClient, translation: &Translation) -> any
                     Some(&json!({"instances": 0})),
                 )
                 .await?;
-        } else if !is_interrupted(before) {
+        } else if !is_interrupted(&before.definition) {
             continue;
         }
         let copies = wait_for_copies(master, &awaited).await?;

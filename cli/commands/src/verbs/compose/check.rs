@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use anyhow::anyhow;
 use api::NetworkStatus;
-use base::cold::ColdCollect;
 use client::{ClientError, ErrorResponse, MasterClient, Method, StatusCode};
 use compose::Project;
 use compose::translate::Translation;
@@ -12,36 +11,11 @@ use compose::translate::definition::AppDefinition;
 use serde_json::{Value, json};
 use spec::app::NetworkMode;
 
-use super::deployed::{self, id_of};
+use super::deployed;
 use super::grants::Needs;
 use super::local;
 use super::up::{QUERY, place};
 use crate::args::UpArgs;
-
-/// Fails if a task of the project runs on an older agent, where an update could stop it but not start its successor.
-pub async fn require_current_agents(master: &MasterClient, services: &[Value]) -> anyhow::Result<()> {
-    /// The first protocol whose agents run what a service becomes.
-    const PROTOCOL: u16 = 10;
-    let tasks =
-        services.iter().filter(|app| app["restartInPlace"] != true).filter_map(|app| app["tasks"].as_array());
-    for id in tasks.flatten().filter_map(|task| task["slaveId"].as_str()).cold_collect::<BTreeSet<_>>() {
-        let api::OneAgent { agent } = master.get(&format!("/v2/agents/{id}")).await?;
-        anyhow::ensure!(
-            spec::wire::spoken::speaks(&agent.version, PROTOCOL),
-            "the project runs on {}, so upgrade that agent to 0.5 or later first. Nothing was changed",
-            agent.hostname
-        );
-    }
-    Ok(())
-}
-
-/// The deployed services that a release removes.
-#[derive(Clone, Copy)]
-pub struct Orphans<'a> {
-    pub apps: &'a [Value],
-    /// Whether the masters can plan their removal together with the other changes.
-    pub are_in_release: bool,
-}
 
 /// Fails with everything for which the masters would reject the project once the orphans are removed, unless an administrator
 /// grants it now.
@@ -49,11 +23,11 @@ pub async fn check(
     master: &MasterClient,
     project: &Project,
     translation: &Translation,
-    orphans: Orphans<'_>,
+    orphans: &[String],
     args: &UpArgs,
 ) -> anyhow::Result<()> {
     let stored: BTreeSet<String> =
-        deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name).cold_collect();
+        deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name).collect();
     let (mut apps, group) = (translation.apps.clone(), compose::translate::group_id(&project.name));
     let mut errors = Vec::new();
     // Without the right to ask, the deployment itself says what it waits for.
@@ -106,30 +80,18 @@ pub async fn check(
     }
 }
 
-/// A plan of apps cannot remove one, but it can take its ports and names away. Its persistent volumes must not change.
-pub fn emptied(app: &Value) -> Value {
-    let mut emptied = json!({"id": id_of(app), "instances": 0, "portDefinitions": [],
-        "container": {"type": "DOCKER", "docker": {"image": app["container"]["docker"]["image"]}}});
-
-    if app["residency"].is_object() {
-        emptied["residency"] = app["residency"].clone();
-        emptied["container"]["volumes"] = app["container"]["volumes"].clone();
-    }
-    emptied
-}
-
 async fn refusal_of(
     master: &MasterClient,
     apps: Vec<AppDefinition>,
-    orphans: Orphans<'_>,
+    orphans: &[String],
 ) -> anyhow::Result<Option<ErrorResponse>> {
     let apps = apps.iter().map(|app| json!(app));
-    let planned = if orphans.are_in_release && !orphans.apps.is_empty() {
-        let remove = orphans.apps.iter().map(|app| id_of(app).to_owned()).collect();
+    let planned = if !orphans.is_empty() {
+        let remove = orphans.to_vec();
         let release = json!(api::ReleaseDocument { apps: apps.collect(), remove, ..Default::default() });
         master.execute(Method::PUT, &format!("/v1/release?{QUERY}&dryRun=true"), Some(&release)).await
     } else {
-        let document: Value = apps.chain(orphans.apps.iter().map(emptied)).collect();
+        let document: Value = apps.collect();
         master.execute(Method::POST, &format!("/v1/plan?{QUERY}"), Some(&document)).await
     };
 

@@ -20,7 +20,7 @@ use crate::lookups::apps::app_status;
 const STOPPED_LABEL: &str = "gantry.stopped";
 
 /// Returns what `kill` asks for. As under Docker, a container stays down after SIGKILL.
-pub fn kill_action(signal: &str) -> TaskControl {
+pub(crate) fn kill_action(signal: &str) -> TaskControl {
     let signal = signal.to_ascii_uppercase();
     match signal.trim_start_matches("SIG") {
         "KILL" | "9" => TaskControl::Stop { timeout_seconds: Some(0) },
@@ -37,7 +37,7 @@ pub async fn apply(
 }
 
 /// Carries out an action in the order of `depends_on`, or in the reverse one if it stops containers.
-pub async fn apply_within(
+pub(crate) async fn apply_within(
     master: &MasterClient,
     mut services: Vec<Service>,
     action: &TaskControl,
@@ -181,7 +181,7 @@ pub fn with_dependencies(mut services: Vec<Service>, mut others: Vec<Service>) -
 }
 
 /// Adds the services that restart with the named ones.
-pub fn add_dependents(project: &compose::Project, names: &mut Vec<String>) {
+pub(crate) fn add_dependents(project: &compose::Project, names: &mut Vec<String>) {
     let all = || project.config["services"].as_object().into_iter().flatten();
     while let Some((name, _)) = all().find(|(name, service)| {
         !names.contains(name) && names.iter().any(|named| service["depends_on"][named]["restart"] == true)

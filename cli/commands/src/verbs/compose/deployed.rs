@@ -4,34 +4,33 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::bail;
-use api::{
-    AppStatus, ProjectInfo, ProjectList, RouteInfo, RouteList, SecretList, ServiceInfo, TaskPhase, VolumeList,
-};
+use api::{AppStatus, ProjectInfo, ProjectList, RouteInfo, RouteList, SecretList, TaskPhase, VolumeList};
 use base::time::Timestamp;
 use client::MasterClient;
 use compose::translate::group_id;
-use serde_json::{Value, json};
 
-use super::older_masters;
+use super::outline::{self, Service, ServiceOutline};
 use super::services::DockerState;
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
 use crate::lookups::apps::app_status;
 use crate::lookups::ids::url_segment;
 use crate::lookups::routes::maintenance_note;
 use crate::output::cells::scheduled_state;
-use crate::output::listing::{Listing, parse};
+use crate::output::listing::Listing;
 use crate::output::table::{paint, table, text};
 
 /// How a removal waits: it does not queue behind a deployment, which may never end.
-pub const REMOVAL: WaitArgs = WaitArgs { force: true, detach: false, timeout: Duration::from_secs(600) };
+pub(crate) const REMOVAL: WaitArgs =
+    WaitArgs { force: true, detach: false, timeout: Duration::from_secs(600) };
 
-/// The apps in the group of a project. Each has the names of its `service` and its `project` as further keys.
+/// The apps in the group of a project.
+#[derive(Default)]
 pub struct DeployedProject {
     pub group: String,
     /// The apps that `up` has made, as the masters list them.
-    pub services: Vec<Value>,
+    pub services: Vec<Service>,
     /// Those that `run` has made.
-    pub one_offs: Vec<Value>,
+    pub one_offs: Vec<Service>,
     pub has_other_apps: bool,
 }
 
@@ -39,36 +38,42 @@ impl DeployedProject {
     /// Fails if the group belongs to a project with a similar name.
     pub async fn read(master: &MasterClient, project: &str) -> anyhow::Result<Self> {
         let group = group_id(project);
-        let info = match master.get_optional(&format!("/v1/projects{group}")).await? {
-            Some(info) => info,
-            None => older_masters::project(master, &group).await?,
-        };
+        let info: ProjectInfo = master.get(&format!("/v1/projects{group}")).await?;
         if let Some(other) = info.services.iter().find(|service| service.project != project) {
             bail!("the group {group} belongs to the project {}: choose a name with -p", other.project);
         }
-        Ok(Self::of(info))
+        Self::of(info)
     }
 
     /// Reads all projects that the caller may see.
     pub async fn all(master: &MasterClient) -> anyhow::Result<Vec<Self>> {
-        let projects = match master.get_optional("/v1/projects").await? {
-            Some(ProjectList { projects }) => projects,
-            None => older_masters::projects(master).await?,
-        };
-        Ok(projects.into_iter().map(Self::of).collect())
+        let ProjectList { projects } = master.get("/v1/projects").await?;
+        projects.into_iter().map(Self::of).collect()
     }
 
-    fn of(info: ProjectInfo) -> Self {
+    fn of(info: ProjectInfo) -> anyhow::Result<Self> {
         let has_other_apps = !info.other_apps.is_empty();
         let mut deployed =
             Self { group: info.group, services: Vec::new(), one_offs: Vec::new(), has_other_apps };
-        for ServiceInfo { name, project, one_off, app } in info.services {
-            let mut app = json!(app);
-            app["service"] = name.into();
-            app["project"] = project.into();
-            if one_off { &mut deployed.one_offs } else { &mut deployed.services }.push(app);
+        for service in info.services {
+            let list = if service.one_off { &mut deployed.one_offs } else { &mut deployed.services };
+            list.push(outline::service(service)?);
         }
-        deployed
+        Ok(deployed)
+    }
+
+    /// Returns the services, and what `run` has made of them.
+    pub fn with_one_offs(&self) -> Vec<Service> {
+        self.services.iter().chain(&self.one_offs).cloned().collect()
+    }
+
+    pub fn definitions(&self) -> impl Iterator<Item = &ServiceOutline> {
+        self.services.iter().map(|service| &service.definition)
+    }
+
+    /// Returns the definition of the service whose app has this id.
+    pub fn definition(&self, id: &str) -> Option<&ServiceOutline> {
+        self.definitions().find(|app| app.id == id)
     }
 
     /// Returns the ids of the group's shared volumes, by their names.
@@ -86,15 +91,6 @@ impl DeployedProject {
     }
 }
 
-pub fn id_of(object: &Value) -> &str {
-    object["id"].as_str().unwrap_or_default()
-}
-
-/// Returns the name of the service that an app runs.
-pub fn service_of(app: &Value) -> &str {
-    app["service"].as_str().unwrap_or_default()
-}
-
 /// Lists the secrets that the caller may use.
 pub async fn secrets(master: &MasterClient) -> anyhow::Result<SecretList> {
     Ok(master.get("/v1/secrets").await?)
@@ -107,52 +103,54 @@ pub async fn list(
     deployed: DeployedProject,
 ) -> anyhow::Result<Listing> {
     if output == Output::Json {
-        return Ok(Listing::Json(deployed.services.into()));
+        return Ok(Listing::Json(deployed.definitions().map(|app| app.document.clone()).collect()));
     }
     let routes = deployed.routes(master).await?;
     let mut rows = table(&["SERVICE", "APP", "IMAGE", "STATE"]);
-    for app in &deployed.services {
-        let image = text(app["container"]["docker"]["image"].as_str());
-        let own = || routes.iter().filter(|route| route.app == id_of(app));
+    for service in &deployed.services {
+        let app = &service.definition;
+        let own = || routes.iter().filter(|route| route.app == app.id);
+        // The app may be gone by now.
+        let status: AppStatus = app_status(master, &app.id).await.unwrap_or_default();
+        let state = state(service, own(), master.now());
         rows.add_row([
-            service_of(app).to_owned(),
-            id_of(app).to_owned(),
-            image,
-            state(app, own(), master.now()),
+            app.name().to_owned(),
+            app.id.clone(),
+            text(app.image()),
+            match status.restarts {
+                0 => state,
+                1 => format!("{state}, 1 restart"),
+                count => format!("{state}, {count} restarts"),
+            },
         ]);
         let urls = own().filter(|route| route.problem.is_none()).map(|route| route.url.as_str());
         rows.add_note(&urls.collect::<Vec<_>>().join(" "));
         own().flat_map(|route| &route.problem).for_each(|problem| rows.add_note(problem));
-        // The app may be gone by now.
-        let status: AppStatus = app_status(master, id_of(app)).await.unwrap_or_default();
         status.waits.iter().take(1).for_each(|wait| rows.add_note(&wait.reason_and_advice()));
     }
     Ok(Listing::Lines(rows.lines(&[], &format!("no such service is deployed in {}", deployed.group))))
 }
 
-fn state<'r>(app: &Value, mut routes: impl Iterator<Item = &'r RouteInfo>, now: Timestamp) -> String {
-    if let Ok(Some(runs)) = parse(&app["scheduledRuns"]) {
-        return scheduled_state(&runs, now);
+fn state<'r>(service: &Service, mut routes: impl Iterator<Item = &'r RouteInfo>, now: Timestamp) -> String {
+    if let Some(runs) = &service.scheduled_runs {
+        return scheduled_state(runs, now);
     }
-    let count = |value: &Value| value.as_u64().unwrap_or(0);
-    let (wanted, running) = (count(&app["instances"]), count(&app["tasksRunning"]));
-    let silent = count(&app["tasksSilent"]);
-    let is_lost = |task: &Value| task["state"].as_str().map(TaskPhase::of) == Some(TaskPhase::Unreachable);
-    if running <= silent
-        && (silent > 0 || app["tasks"].as_array().is_some_and(|tasks| tasks.iter().any(is_lost)))
-    {
+    let tasks = service.tasks.as_deref().unwrap_or_default();
+    let (wanted, running) = (u64::from(service.definition.instances), service.tasks_running.unwrap_or(0));
+    let silent = service.tasks_silent.unwrap_or(0) as u64;
+    if running <= silent && (silent > 0 || tasks.iter().any(|task| task.state() == TaskPhase::Unreachable)) {
         return paint(RED, "down: its machine does not respond");
     }
     let running = running.saturating_sub(silent);
-    let (succeeded, failed) = (count(&app["finished"]["succeeded"]), count(&app["finished"]["failed"]));
-    let tasks: Vec<api::TaskInfo> = parse(&app["tasks"]).unwrap_or_default();
+    let finished = service.finished.clone().unwrap_or_default();
+    let (succeeded, failed) = (u64::from(finished.succeeded), u64::from(finished.failed));
     let in_state =
         |state| tasks.iter().filter(|task| super::services::state_of(task) == state).count() as u64;
     let others = [
         (in_state(DockerState::Exited).saturating_sub(succeeded), "stopped", YELLOW),
         (in_state(DockerState::Restarting), "restarting", RED),
-        (count(&app["tasksHealthy"]).min(running), "healthy", GREEN),
-        (count(&app["tasksUnhealthy"]), "unhealthy", RED),
+        (service.tasks_healthy.unwrap_or(0).min(running), "healthy", GREEN),
+        (service.tasks_unhealthy.unwrap_or(0), "unhealthy", RED),
         (succeeded, "completed", GREEN),
         (failed, "failed", RED),
     ];
@@ -172,11 +170,14 @@ fn state<'r>(app: &Value, mut routes: impl Iterator<Item = &'r RouteInfo>, now: 
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::output::listing::parse;
 
     #[test]
     fn the_state_of_a_service_shows_the_maintenance_of_its_routes() {
-        let app = json!({"instances": 1, "tasksRunning": 1});
+        let app = parse(&json!({"instances": 1, "tasksRunning": 1})).unwrap();
         let shown = |route: RouteInfo| {
             anstream::adapter::strip_str(&state(&app, [route].iter(), Timestamp::default())).to_string()
         };
@@ -188,6 +189,6 @@ mod tests {
     #[test]
     fn a_service_on_a_silent_machine_is_down() {
         let app = json!({"instances": 1, "tasksRunning": 1, "tasksHealthy": 1, "tasksSilent": 1});
-        assert!(state(&app, [].iter(), Timestamp::default()).contains("down"));
+        assert!(state(&parse(&app).unwrap(), [].iter(), Timestamp::default()).contains("down"));
     }
 }

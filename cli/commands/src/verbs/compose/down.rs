@@ -166,11 +166,11 @@ async fn sort_volumes(
     removed: Option<&Vec<Service>>,
     is_deleted: impl Fn(&str) -> bool,
 ) -> anyhow::Result<(Vec<(String, String)>, Vec<String>)> {
-    let all = services::all_of(deployed)?;
+    let all = deployed.with_one_offs();
     let (mut doomed, mut kept) = (Vec::new(), Vec::new());
     for (name, key) in deployed.volumes(master).await? {
         let mounts =
-            |service: &&Service| service.definition.shared_volumes.iter().any(|mount| mount["name"] == name);
+            |service: &&Service| service.definition.shared_volumes.iter().any(|mount| mount.name == name);
         let users = all.iter().filter(mounts).count();
         if removed.is_some_and(|removed| removed.iter().filter(mounts).count() < users.max(1)) {
             continue;

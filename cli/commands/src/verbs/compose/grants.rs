@@ -5,14 +5,12 @@ use std::io::{self, IsTerminal};
 
 use anyhow::anyhow;
 use api::{CallerInfo, CallerRole};
-use base::cold::ColdCollect;
 use client::{MasterClient, Method};
 use serde_json::{Value, json};
 use spec::{Grant, MissingGrant};
 
 use super::local;
 use crate::args::UpArgs;
-use crate::host::shell;
 use crate::lookups::cluster::policy_path;
 use crate::lookups::network::after_setup;
 use crate::output::question::confirm;
@@ -58,12 +56,12 @@ impl Needs {
 
     /// A token for a pattern of groups asks for the whole pattern, so that one grant serves all of its previews.
     fn commands(&self, token_group: &str) -> Vec<String> {
-        let groups: BTreeSet<&str> = self.grants.iter().map(|missing| missing.group.as_str()).cold_collect();
+        let groups: BTreeSet<&str> = self.grants.iter().map(|missing| missing.group.as_str()).collect();
         let policies = groups.into_iter().map(|group| {
             let grants = self.grants.iter().filter(|missing| missing.group == group);
             let options: Vec<String> = grants.map(|missing| missing.grant.to_string()).collect();
             let group = if token_group.ends_with('*') { token_group } else { group };
-            format!("clusterctl policies set {} {}", shell::quote(group), options.join(" "))
+            format!("clusterctl policies set {} {}", system::shell::quote(group), options.join(" "))
         });
         self.network.then(|| "clusterctl network enable".to_owned()).into_iter().chain(policies).collect()
     }

@@ -6,7 +6,6 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use api::{ImageList, PushedImageInfo, ResolvedImage};
-use base::cold::ColdCollect;
 use base::ids::GroupId;
 use base::time::Timestamp;
 use client::{ClientError, MasterClient, Method, StatusCode};
@@ -14,11 +13,12 @@ use compose::Project;
 use compose::translate::definition::AppDefinition;
 use compose::translate::{ImageBuild, Translation, group_id};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde_json::{Value, json};
+use serde_json::json;
 use spec::task::image::pushed_name;
 use transfer::TransferBody;
 
-use super::deployed::{DeployedProject, service_of};
+use super::deployed::DeployedProject;
+use super::outline::ServiceOutline;
 use super::{anonymous, local};
 use crate::args::{BuildArgs, UpArgs};
 use crate::changing::uploads::images::{LocalImages, PATH, architecture_of_agents, current_image, is_same};
@@ -188,10 +188,14 @@ async fn origin_of(
             return Ok(Origin::Local(image));
         }
         // The name then leads to the build that was taken back, which is neither the one that runs nor this one.
-        let deployed =
-            master.get_optional::<Value>(&format!("/v2/apps{}", app.id)).await?.unwrap_or_default();
+        let deployed: Option<api::OneApp<ServiceOutline>> =
+            master.get_optional(&format!("/v2/apps{}", app.id)).await?;
         ensure!(
-            !pushed.is_some_and(|pushed| is_rolled_back(&deployed["app"], name, pushed)),
+            !pushed.zip(deployed).is_some_and(|(pushed, it)| is_rolled_back(
+                &it.app.definition,
+                name,
+                pushed
+            )),
             "the last build of {name} was rolled back, and the local one is older: `up --build` deploys yours"
         );
         local::warn(&format!(
@@ -272,10 +276,9 @@ fn is_later_build(local: &LocalImage, pulled: &ResolvedImage) -> bool {
 }
 
 /// Whether an app was given another build after this one was pushed.
-fn is_rolled_back(app: &Value, image: &str, pushed: &PushedImageInfo) -> bool {
-    let changed_at = serde_json::from_value::<Timestamp>(app["versionInfo"]["lastConfigChangeAt"].clone());
-    app["pushedImages"].get(image).is_some_and(|tree| *tree != json!(pushed.tree))
-        && changed_at.is_ok_and(|at| at > pushed.pushed_at)
+fn is_rolled_back(app: &ServiceOutline, image: &str, pushed: &PushedImageInfo) -> bool {
+    app.pushed_images.get(image).is_some_and(|tree| tree.to_string() != pushed.tree)
+        && app.version_info.last_config_change_at > Some(pushed.pushed_at)
 }
 
 async fn pull_image(master: &MasterClient, app: &AppDefinition) -> Result<ResolvedImage, ClientError> {
@@ -344,7 +347,11 @@ pub async fn pull(
 }
 
 /// `compose build`. Its options override those in the file.
-pub async fn build_all(master: &MasterClient, project: &Project, args: &BuildArgs) -> anyhow::Result<()> {
+pub(crate) async fn build_all(
+    master: &MasterClient,
+    project: &Project,
+    args: &BuildArgs,
+) -> anyhow::Result<()> {
     let mut builds = compose::translate::images_of(project, &args.services)?.builds;
     let flags = [("--no-cache", args.no_cache), ("--pull", args.pull), ("--quiet", args.quiet)];
     let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned());
@@ -367,17 +374,16 @@ pub async fn remove(
     only: &[String],
     all: bool,
 ) -> anyhow::Result<()> {
-    let DeployedProject { group, services, .. } = deployed;
-    let image_of = |app: &Value| app["container"]["docker"]["image"].as_str().map(str::to_owned);
+    let group = &deployed.group;
     let (removed, left): (Vec<_>, Vec<_>) =
-        services.iter().partition(|app| only.is_empty() || only.iter().any(|name| name == service_of(app)));
+        deployed.definitions().partition(|app| only.is_empty() || only.iter().any(|name| name == app.name()));
     let names = removed.into_iter().filter_map(|app| {
-        let name = &image_of(app).filter(|_| left.iter().all(|other| image_of(other) != image_of(app)))?;
-        (all || name.eq_ignore_ascii_case(&format!("{}-{}", app["project"].as_str()?, service_of(app))))
+        let name = app.image().filter(|_| left.iter().all(|other| other.image() != app.image()))?;
+        (all || name.eq_ignore_ascii_case(&format!("{}-{}", app.project(), app.name())))
             .then(|| pushed_name(name))
     });
     let pushed = master.get::<ImageList>(PATH).await?.images;
-    for name in names.cold_collect::<BTreeSet<_>>() {
+    for name in names.collect::<BTreeSet<_>>() {
         let is_pushed = pushed.iter().any(|image| image.group == *group && image.name == name);
         if is_pushed {
             master.execute(Method::DELETE, &format!("{PATH}/{name}?group={group}"), None).await?;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
 use api::TaskInfo;
-use base::cold::ColdCollect;
 use client::MasterClient;
 use compose::Options;
 use serde_json::{Value, json};
@@ -27,7 +26,9 @@ pub async fn ps(
     services.retain(|service| args.all || !service.definition.start_on_attach);
     if args.format.format == "table" && !args.format.quiet && !args.services && args.status.is_empty() {
         deployed.services.append(&mut deployed.one_offs);
-        deployed.services.retain(|app| services.iter().any(|service| app["id"] == service.definition.id));
+        deployed
+            .services
+            .retain(|app| services.iter().any(|service| app.definition.id == service.definition.id));
         let group = deployed.group.clone();
         return Ok(with_expiries(master, &group, deployed::list(master, output, deployed).await?).await);
     }
@@ -79,7 +80,7 @@ fn records_of(service: &Service) -> Vec<Value> {
         let ports = task.map(|task| published(app, task)).unwrap_or_default();
         let ports = Vec::from_iter(ports.iter().map(|(address, target)| format!("{address}->{target}")));
         json!({"ID": task.map_or(&app.id, |task| &task.id), "Name": name, "Names": name, "Project": app.project(),
-            "Service": app.name(), "Image": app.container["docker"]["image"], "State": state, "Status": status,
+            "Service": app.name(), "Image": app.image(), "State": state, "Status": status,
             "Health": health, "ExitCode": code, "Ports": ports.join(", ")})
     };
     present.chain(ended).zip(1..).map(record).collect()
@@ -89,15 +90,15 @@ fn records_of(service: &Service) -> Vec<Value> {
 fn published(app: &ServiceOutline, task: &TaskInfo) -> Vec<(String, String)> {
     let mut host_ports = task.ports.iter();
     let mut found = Vec::new();
-    for mapping in app.container["portMappings"].as_array().into_iter().flatten() {
-        let target = format!("{}/{}", mapping["containerPort"], plain(&mapping["protocol"]));
-        for route in app.routes.iter().filter(|route| route["port"] == mapping["name"]) {
-            let is_local = route["publish"] == json!(spec::app::Publication::Loopback);
+    for mapping in app.port_mappings() {
+        let target = format!("{}/{}", mapping.container_port, mapping.protocol);
+        for route in app.routes.iter().filter(|route| route.port == json!(mapping.name)) {
+            let is_local = route.publish == Some(spec::app::Publication::Loopback);
             let host = if is_local { "127.0.0.1" } else { "0.0.0.0" };
-            let port = route["tcpPort"].as_u64().or(route["udpPort"].as_u64());
+            let port = route.tcp_port.or(route.udp_port);
             found.extend(port.map(|port| (format!("{host}:{port}"), target.clone())));
         }
-        if mapping["hostPort"].is_number() {
+        if mapping.host_port.is_some() {
             found.extend(host_ports.next().map(|port| (format!("{}:{port}", task.host), target)));
         }
     }
@@ -136,7 +137,7 @@ pub async fn ls(
 ) -> anyhow::Result<Listing> {
     let mut apps = Vec::new();
     for deployed in deployed::DeployedProject::all(master).await? {
-        apps.extend(services::all_of(&deployed)?);
+        apps.extend(deployed.with_one_offs());
     }
     let mut projects: BTreeMap<String, BTreeMap<String, u32>> = BTreeMap::new();
     for record in apps.iter().flat_map(records_of).filter(|record| all || record["State"] != "exited") {
@@ -158,9 +159,7 @@ fn plain(value: &Value) -> String {
 }
 
 fn distinct(records: &[Value], key: &str) -> Listing {
-    Listing::Lines(Vec::from_iter(
-        records.iter().map(|record| plain(&record[key])).cold_collect::<BTreeSet<_>>(),
-    ))
+    Listing::Lines(Vec::from_iter(records.iter().map(|record| plain(&record[key])).collect::<BTreeSet<_>>()))
 }
 
 fn formatted<const N: usize>(

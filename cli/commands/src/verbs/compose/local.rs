@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use anyhow::{Context, anyhow};
-use base::cold::ColdCollect;
 use compose::translate::definition::{AppDefinition, Files};
 use compose::translate::{LocalPath, Surroundings, Translation, Untranslatable};
 use compose::{Options, Project};
@@ -19,7 +18,7 @@ use crate::output::table::paint;
 use crate::output::terminal;
 
 /// Files whose only purpose is that Git keeps their directory.
-pub const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
+pub(crate) const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 
 pub fn options(args: ProjectArgs) -> anyhow::Result<Options> {
     let ProjectArgs { files, project_name, profiles, env_files, project_directory, .. } = args;
@@ -61,7 +60,7 @@ fn linked_names(directory: &Path) -> BTreeMap<PathBuf, String> {
 }
 
 /// Names a file, and the override file beside it.
-pub fn project_of_file(file: &Path) -> ProjectArgs {
+pub(crate) fn project_of_file(file: &Path) -> ProjectArgs {
     let stem = file.file_stem().unwrap_or_default().to_string_lossy();
     let overrides = ["yml", "yaml"].map(|ending| file.with_file_name(format!("{stem}.override.{ending}")));
     let overriding = overrides.into_iter().find(|file| file.is_file());
@@ -100,7 +99,7 @@ pub fn load(options: &Options) -> anyhow::Result<Project> {
 }
 
 /// Reads a project with the profiles of these services, which must exist.
-pub fn load_for(options: &Options, services: &[String]) -> anyhow::Result<Project> {
+pub(crate) fn load_for(options: &Options, services: &[String]) -> anyhow::Result<Project> {
     let project = load(&Options { services: services.to_vec(), ..options.clone() })?;
     match services.iter().find(|name| project.config["services"].get(name).is_none()) {
         Some(name) => Err(anyhow!("no such service: {name}")),
@@ -109,7 +108,7 @@ pub fn load_for(options: &Options, services: &[String]) -> anyhow::Result<Projec
 }
 
 /// Prints a project, or one of its lists.
-pub fn print_config(mut options: Options, lists: &ConfigLists, is_json: bool) -> anyhow::Result<()> {
+pub(crate) fn print_config(mut options: Options, lists: &ConfigLists, is_json: bool) -> anyhow::Result<()> {
     options.profiles.extend(lists.profiles.then(|| "*".to_owned()));
     let project = load(&options)?;
     let section = |key: &str| project.config[key].as_object().into_iter().flatten();
@@ -162,8 +161,8 @@ pub fn refusal(errors: &[String], commands: &[String]) -> anyhow::Error {
 
 /// Prints a warning once, although `run` translates a project twice.
 pub fn warn(warning: &str) {
-    static PRINTED: std::sync::Mutex<BTreeSet<String>> = std::sync::Mutex::new(BTreeSet::new());
-    if PRINTED.lock().is_ok_and(|mut printed| printed.insert(warning.to_owned())) {
+    static PRINTED: parking_lot::Mutex<BTreeSet<String>> = parking_lot::Mutex::new(BTreeSet::new());
+    if PRINTED.lock().insert(warning.to_owned()) {
         terminal::print_error(&format!("{}: {warning}", paint(YELLOW, "warning")));
     }
 }
@@ -184,7 +183,7 @@ fn local_path(path: &Path) -> LocalPath {
 
 /// Returns the owner that a program may insist on: that of the first mounted file that is private, or belongs to someone other than
 /// the `project`'s directory.
-pub fn owner_of_files(app: &AppDefinition, project: &Path) -> Option<String> {
+pub(crate) fn owner_of_files(app: &AppDefinition, project: &Path) -> Option<String> {
     let user = fs::metadata(project).ok()?.uid();
     let mut open =
         Vec::from_iter(app.files.iter().rev().filter_map(|files| files.source.as_ref()?.canonicalize().ok()));
@@ -197,9 +196,7 @@ pub fn owner_of_files(app: &AppDefinition, project: &Path) -> Option<String> {
             return Some(format!("{}:{}", found.uid(), found.gid()));
         }
         let inner = found.is_dir().then(|| fs::read_dir(&path).ok()).flatten().into_iter().flatten();
-        open.extend(
-            inner.flatten().map(|entry| entry.path()).cold_collect::<BTreeSet<_>>().into_iter().rev(),
-        );
+        open.extend(inner.flatten().map(|entry| entry.path()).collect::<BTreeSet<_>>().into_iter().rev());
     }
     None
 }

@@ -1,4 +1,23 @@
 //! `clusterctl compose`: runs a Compose project as a group of apps. The crate `compose` reads and translates it.
+//!
+//! `up` checks the definitions, uploads images and data, and sends one release to `PUT /v1/release`. Masters and agents know
+//! nothing of Compose, and offer general mechanisms:
+//!
+//! | Compose | Mechanism |
+//! |---|---|
+//! | An image's `VOLUME`, a moved tag | An agent describes the image (`/v1/image-lookups`); the app gets `perInstance` volumes and `pinnedImages` |
+//! | Writable folders | A shared volume that is created and filled before its first task. It stores what each checkout last sent, from which `volumes/merge.rs` derives edits and conflicts. The agent sets aside what they replace of a task's writes (`storage/volumes/sync.rs`) |
+//! | A name from a directory | Each release has marks of its Git repository, which the client compares with its own (`compose/repository.rs`) |
+//! | A migration | A change that defines a completed app restarts it if its data, or that of a dependency, was replaced since (`changes/migrations.rs`) |
+//! | Changed copies of files | They start out as a set-aside copy, which is deleted only if unchanged (`storage/volumes/task_writes.rs`) |
+//! | A project | A top-level group whose apps have Compose's labels (`model/apps/project.rs`). Clients read it from `/v1/projects` |
+//! | `run` | An app with `startOnAttach` |
+//! | A release | One `GroupDeploy` with its secrets, jobs and names of images, applied to a copy of the state that is kept only if every part is accepted (`apply/apps/release_parts.rs`). A secret keeps the earlier values that releases need, and a task gets that of its own definition |
+//! | Rollback, previews | A group's last releases and its remaining lifetime are in the state (`apply/apps/group_releases.rs`, `apply/apps/expiry.rs`) |
+//! | `compose env` | The secret `GROUP/.variables`, which no task can mount |
+//! | `compose protect` | The state machine refuses a client's command that causes a `GuardedLoss` (`model/access/protection.rs`) |
+//! | `x-schedule` | An app with `schedule`, whose runs the planner starts (`control/apps/scheduled.rs`) |
+//! | One machine | The planner tries the machine of a project's other services first; `sharesMachine` requires it (`model/apps/shared_machine.rs`) |
 
 mod access;
 mod anonymous;
@@ -12,13 +31,14 @@ mod lists;
 mod local;
 mod network;
 mod notes;
-mod older_masters;
 mod one_off;
+mod outline;
 mod project_name;
 mod releases;
 mod repository;
 mod secrets;
 mod services;
+mod unset_variables;
 mod up;
 mod variables;
 mod volumes;
@@ -36,7 +56,7 @@ use crate::output::table::{print_done, print_json};
 use crate::output::terminal;
 
 pub use self::local::pinned_context;
-pub use self::up::deploy_file;
+pub(crate) use self::up::deploy_file;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 

@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use api::{MasterList, NetworkAddressInfo, NetworkStatus, RouteList};
-use base::cold::ColdCollect;
 use client::MasterClient;
 use compose::translate::definition::{AppDefinition, Route};
 use compose::translate::{Translation, runs_traefik};
-use serde_json::{Value, json};
+use serde_json::json;
 use spec::app::Publication;
 use spec::app::cluster_network::{DIRECT_PORTS_LABEL, SEGMENTS_LABEL};
 use spec::policy::ALL;
+use system::shell::quote;
 
-use super::deployed::{DeployedProject, id_of};
+use super::deployed::DeployedProject;
 use super::local;
-use crate::host::shell::quote;
+use super::outline::ForwardedPort;
 
 /// The label of an app, before the number of a port in the files, that has the port which it publishes instead.
 const MOVED_PORT_LABEL: &str = "gantry.moved-port.";
@@ -23,7 +23,7 @@ const MOVED_PORT_LABEL: &str = "gantry.moved-port.";
 const UNPRIVILEGED_OFFSET: u16 = 8000;
 
 /// Publishes ports where `moves` or an earlier `up` have put them. Fails if the masters have one of them.
-pub async fn move_ports(
+pub(crate) async fn move_ports(
     master: &MasterClient,
     deployed: &DeployedProject,
     translation: &mut Translation,
@@ -38,8 +38,7 @@ pub async fn move_ports(
             let Some(port) = route.tcp_port.as_mut().or(route.udp_port.as_mut()) else { continue };
             let written = *port;
             let label = format!("{MOVED_PORT_LABEL}{written}");
-            let earlier =
-                deployed.services.iter().find_map(|app| app["labels"][&label].as_str()?.parse().ok());
+            let earlier = deployed.definitions().find_map(|app| app.labels.get(&label)?.parse().ok());
             let given = moves.iter().rfind(|(from, _)| *from == written).map(|(_, to)| *to);
             *port = given.or(earlier).unwrap_or(written);
             if *port != written {
@@ -50,7 +49,7 @@ pub async fn move_ports(
         }
     }
     for (service, app) in &mut translation.apps {
-        if keep_proxied(app, &deployed.services) {
+        if keep_proxied(app, deployed) {
             super::notes::note(&format!(
                 "the ports of {service} stay behind the proxy and the machines' firewalls, so it sees no client's address until `down`"
             ));
@@ -90,13 +89,12 @@ fn hidden_clients(translation: &Translation, machines: usize) -> Option<String> 
 }
 
 /// Takes direct ports from an app if one of them passes the proxy now, as all did in 0.4: a firewall may be what keeps it private.
-fn keep_proxied(app: &mut AppDefinition, deployed: &[Value]) -> bool {
-    let wanted: Vec<Value> = app.routes.iter().map(|route| json!(route)).collect();
-    let has_port =
-        |old: &Value| wanted.iter().any(|new| ["tcpPort", "udpPort"].iter().all(|key| new[key] == old[key]));
-    let proxied = deployed.iter().filter(|old| old["networks"][0]["labels"][DIRECT_PORTS_LABEL].is_null());
-    let mut routes = proxied.filter_map(|old| old["routes"].as_array()).flatten();
-    routes.any(|old| old["publish"] == "all" && has_port(old))
+fn keep_proxied(app: &mut AppDefinition, deployed: &DeployedProject) -> bool {
+    let wanted = app.routes.iter().filter_map(|route| serde_json::from_value(json!(route)).ok());
+    let wanted = Vec::from_iter(wanted.map(|route: ForwardedPort| (route.tcp_port, route.udp_port)));
+    let proxied = deployed.definitions().filter(|old| old.network_label(DIRECT_PORTS_LABEL).is_none());
+    let mut routes = proxied.flat_map(|old| &old.routes);
+    routes.any(|old| old.publish == Some(Publication::All) && wanted.contains(&(old.tcp_port, old.udp_port)))
         && app.networks.iter_mut().any(|network| network.labels.remove(DIRECT_PORTS_LABEL).is_some())
 }
 
@@ -108,12 +106,12 @@ async fn avoid_masters(master: &MasterClient, published: &BTreeSet<(u16, u16, bo
         masters.iter().any(|master| has(&master.dns) || is_tcp && (has(&master.http) || has(&master.rpc)))
     };
     let clashes = published.iter().filter(|(_, port, is_tcp)| is_of_masters(*port, *is_tcp));
-    let clashes: BTreeMap<u16, u16> = clashes.map(|(written, port, _)| (*written, *port)).cold_collect();
+    let clashes: BTreeMap<u16, u16> = clashes.map(|(written, port, _)| (*written, *port)).collect();
     if clashes.is_empty() {
         return Ok(());
     }
     let RouteList { routes, .. } = master.get("/v1/routes").await?;
-    let mut taken: BTreeSet<u16> = routes.iter().filter_map(|route| port_of(&route.url)).cold_collect();
+    let mut taken: BTreeSet<u16> = routes.iter().filter_map(|route| port_of(&route.url)).collect();
     taken.extend(published.iter().map(|(_, port, _)| port));
     let mut words: Vec<String> =
         std::env::args_os().skip(1).map(|word| quote(&word.to_string_lossy()).to_string()).collect();
@@ -136,7 +134,7 @@ async fn avoid_masters(master: &MasterClient, published: &BTreeSet<(u16, u16, bo
 }
 
 /// Leaves routers to the Traefik of another project on their network. The masters do that too, but only while it is deployed.
-pub async fn leave_routers(
+pub(crate) async fn leave_routers(
     master: &MasterClient,
     group: &str,
     translation: &mut Translation,
@@ -145,13 +143,13 @@ pub async fn leave_routers(
         return Ok(());
     }
     let projects = DeployedProject::all(master).await?;
-    let others = projects.iter().filter(|other| other.group != group).flat_map(|other| &other.services);
-    for proxy in others.filter(|app| runs_traefik(app)) {
-        let theirs = proxy["networks"][0]["labels"][SEGMENTS_LABEL].as_str().unwrap_or_default();
+    let others = projects.iter().filter(|other| other.group != group).flat_map(DeployedProject::definitions);
+    for proxy in others.filter(|app| runs_traefik(&app.document)) {
+        let theirs = proxy.network_label(SEGMENTS_LABEL).unwrap_or_default();
         for (service, app) in translation.apps.iter_mut().filter(|(_, app)| app.has_undecided_router()) {
             let own = app.networks.iter().filter_map(|network| network.labels.get(SEGMENTS_LABEL));
             if own.flat_map(|list| list.split(',')).any(|name| theirs.split(',').any(|other| other == name)) {
-                local::warn(&format!("the labels of {service} {}", app.leave_routers_to(id_of(proxy))));
+                local::warn(&format!("the labels of {service} {}", app.leave_routers_to(&proxy.id)));
             }
         }
     }
@@ -159,7 +157,7 @@ pub async fn leave_routers(
 }
 
 /// Says which policies keep a deployed project apart from others on its networks.
-pub async fn report_shared(master: &MasterClient, project: &str, group: &str) {
+pub(crate) async fn report_shared(master: &MasterClient, project: &str, group: &str) {
     if let Ok(NetworkStatus { addresses, .. }) = master.get("/v1/network").await {
         separations(&addresses, project, group).iter().for_each(|warning| local::warn(warning));
     }
@@ -176,11 +174,11 @@ fn separations(apps: &[NetworkAddressInfo], project: &str, group: &str) -> Vec<S
     };
     let (own, others): (Vec<_>, Vec<_>) = apps.iter().partition(|app| group_of(app) == group);
     let segments: BTreeMap<_, _> =
-        own.into_iter().flat_map(|app| app.segments.iter().map(move |name| (name, app))).cold_collect();
+        own.into_iter().flat_map(|app| app.segments.iter().map(move |name| (name, app))).collect();
     let mut warnings = Vec::new();
     for (name, own) in segments {
         let on_it = others.iter().filter(|app| app.segments.contains(name));
-        let neighbours: BTreeMap<_, _> = on_it.map(|app| (group_of(app), *app)).cold_collect();
+        let neighbours: BTreeMap<_, _> = on_it.map(|app| (group_of(app), *app)).collect();
         // A connection in one direction shows that somebody has decided, as for a proxy and the apps behind it.
         if neighbours.iter().any(|(other, app)| admits(own, *other) || admits(app, group)) {
             continue;

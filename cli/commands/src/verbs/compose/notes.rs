@@ -1,13 +1,14 @@
 //! Notes about a project that `up` prints only when they are new.
 //!
 //! Each release carries a mark for every note that held when it was made. So a note that the last release has is left out, whoever
-//! has deployed that. All other commands, `up --plan` among them, print every note.
+//! has deployed that. All other commands, `up --plan` among them, print every note. Further marks say which optional inputs the
+//! checkout had, and from which commit its images are.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use client::MasterClient;
 use compose::Options;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::args::YELLOW;
 use crate::changing::releases;
@@ -15,7 +16,7 @@ use crate::output::table::paint;
 use crate::output::terminal;
 
 /// So many marks fit into a release. Further notes are printed each time.
-const MARKS_MAX: usize = 50;
+const MARKS_MAX: usize = 49;
 
 struct Marks {
     of_last_release: BTreeSet<String>,
@@ -24,11 +25,11 @@ struct Marks {
 
 fn marks() -> MutexGuard<'static, Marks> {
     static MARKS: Mutex<Marks> = Mutex::new(Marks { of_last_release: BTreeSet::new(), own: BTreeSet::new() });
-    MARKS.lock().unwrap_or_else(PoisonError::into_inner)
+    MARKS.lock()
 }
 
 /// Learns which notes the last release of a project had.
-pub async fn recall(master: &MasterClient, options: &Options) {
+pub(crate) async fn recall(master: &MasterClient, options: &Options) {
     let Ok(name) = compose::project_name(options) else { return };
     let known = releases::known(master, &compose::translate::group_id(&name)).await;
     marks().of_last_release = known.notices.split_whitespace().map(str::to_owned).collect();
@@ -51,6 +52,30 @@ fn is_new(text: &str) -> bool {
     let mark = mark_of(text);
     let mut marks = marks();
     marks.own.insert(mark.clone()) && !marks.of_last_release.contains(&mark)
+}
+
+/// Records with the release that the checkout has an optional input. Its mark sorts before those of notes, so it is not left out.
+pub(crate) fn record_input(input: &str) {
+    marks().own.insert(input_mark(input));
+}
+
+/// Whether the release with these marks had an optional input.
+pub(crate) fn had_input(marks: &str, input: &str) -> bool {
+    marks.split_whitespace().any(|mark| mark == input_mark(input))
+}
+
+/// Records with the release the commit from which its oldest image was built. Its mark sorts first, too.
+pub(crate) fn record_built_commit(commit: &str) {
+    marks().own.insert(format!("-{commit:.12}"));
+}
+
+/// Returns that commit of the release with these marks.
+pub(crate) fn built_commit(marks: &str) -> Option<&str> {
+    marks.split_whitespace().find_map(|mark| mark.strip_prefix('-'))
+}
+
+fn input_mark(input: &str) -> String {
+    format!(".{:07x}", crc32fast::hash(input.as_bytes()) >> 4)
 }
 
 /// A note stays the same when its line moves in the file.

@@ -17,7 +17,7 @@ use spec::wire::TaskControl;
 use spec::wire::exec::ExecOptions;
 
 use super::deployed::{DeployedProject, REMOVAL};
-use super::{control, local, services, up};
+use super::{control, local, up};
 use crate::args::{OneOffArgs, Output, UpArgs};
 use crate::changing::wait::{ServiceLines, pause_since};
 use crate::host::ended_by_signal::StopSignals;
@@ -98,7 +98,7 @@ async fn prepare(
                 .await?;
         ensure!(exit == ExitCode::SUCCESS, "the command was not run");
         // Those that were deployed before may not meet their conditions.
-        let mut unready = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
+        let mut unready = DeployedProject::read(master, &project.name).await?.with_one_offs();
         unready.retain(|app| {
             let condition = needed[app.definition.name()]["condition"].as_str();
             condition.is_some_and(|condition| condition != "service_started") && !control::is_ready(app)
@@ -166,6 +166,7 @@ fn into_one_off(mut app: AppDefinition, id: &str) -> AppDefinition {
         restart: Some(AppRestart { policy: RestartPolicy::Never, attempts: None }),
         restart_in_place: false,
         keep_exited: false,
+        hooks: None,
         run_to_completion: false,
         start_on_attach: true,
         unreachable_strategy: Some("disabled"),

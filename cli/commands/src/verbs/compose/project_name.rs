@@ -43,8 +43,8 @@ fn check_repository(name: &str, directory: &Path, known: &ReleaseList) -> anyhow
     let last = known.releases.first().map(|last| format!(" ({})", releases::origin(&last.origin)));
     ensure!(
         !Repository::around(directory).is_unrelated_to(known),
-        "the project {name} is named after its directory, and the cluster has one of that name from another Git repository{}. \
-         Nothing was changed. Give yours a name of its own with `-p NAME`, or with `name:` in its file. If you mean the deployed \
+        "the project {name} is named after its directory, and the cluster has one of that name from another Git repository or \
+         another directory{}. Nothing was changed. Give yours a name of its own with `-p NAME`, or with `name:` in its file. If you mean the deployed \
          one, add `-p {name}`",
         last.unwrap_or_default()
     );
@@ -82,9 +82,8 @@ async fn check_other_names(master: &MasterClient, name: &str, directory: &Path) 
 /// Returns the names of the projects that have services, and of the groups that have only volumes, as after `down`.
 async fn deployed_names(master: &MasterClient) -> anyhow::Result<BTreeSet<String>> {
     let projects = DeployedProject::all(master).await?;
-    let services = projects.iter().flat_map(|project| &project.services);
-    let mut names: BTreeSet<String> =
-        services.filter_map(|app| Some(app["project"].as_str()?.to_owned())).collect();
+    let services = projects.iter().flat_map(DeployedProject::definitions);
+    let mut names = BTreeSet::from_iter(services.map(|app| app.project().to_owned()));
 
     let VolumeList { volumes, .. } = master.get("/v1/volumes").await?;
     for volume in &volumes {

@@ -9,17 +9,15 @@ use compose::Project;
 use compose::translate::Translation;
 use serde_json::{Value, json};
 
-use super::deployed::{DeployedProject, id_of, service_of};
+use super::deployed::DeployedProject;
 use super::repository::Repository;
-use super::services::{self, Service};
+use super::services::{self, ServiceOutline};
 use super::up::QUERY;
-use super::{down, local, older_masters};
+use super::{local, notes};
 use crate::args::{Expires, UpArgs};
 use crate::changing::releases;
-use crate::changing::uploads::images::name_all;
 use crate::changing::wait::{AcceptedChange, ServiceLines};
 use crate::host::git;
-use crate::output::listing::parse;
 use crate::output::question::confirm;
 use crate::output::terminal;
 
@@ -27,19 +25,15 @@ use crate::output::terminal;
 const PREPARATION_SECONDS: u32 = 3600;
 
 /// A project for which the cluster has all files and data, and whose release has yet to be sent.
-pub struct PreparedRelease {
+pub(crate) struct PreparedRelease {
     pub deployed: DeployedProject,
     pub translation: Translation,
     /// Without the apps.
     pub parts: ReleaseDocument,
     /// The parameters, from a leading `&` on.
     pub query: String,
-    /// Whether the masters take it as one change.
-    pub is_whole: bool,
     /// The ids of the apps that have to run, including those that `--no-recreate` leaves out.
     pub selected: Vec<String>,
-    /// Whether the masters start those that are stopped.
-    pub starts_services: bool,
 }
 
 impl PreparedRelease {
@@ -50,51 +44,20 @@ impl PreparedRelease {
 
     /// Returns what it would change, as a [`ReleasePlan`].
     pub async fn plan(&self, master: &MasterClient) -> anyhow::Result<Value> {
-        let query = &self.query;
-        if self.is_whole {
-            let path = format!("/v1/release?{QUERY}&dryRun=true{query}");
-            return Ok(master.call(Method::PUT, &path, Some(&self.document())).await?);
-        }
-        let mut copy = Translation { apps: self.translation.apps.clone(), ..Translation::default() };
-        let effects =
-            older_masters::send_secrets(master, &self.deployed, &self.parts, &mut copy, true).await?;
-        let apps = copy
-            .apps
-            .values()
-            .map(|app| json!(app))
-            .chain(self.removed().map(super::check::emptied))
-            .collect();
-        let plan = master.call(Method::POST, &format!("/v1/plan?{QUERY}{query}"), Some(&apps)).await?;
-        Ok(json!(ReleasePlan { plan, effects, ..ReleasePlan::default() }))
+        let path = format!("/v1/release?{QUERY}&dryRun=true{}", self.query);
+        Ok(master.call(Method::PUT, &path, Some(&self.document())).await?)
     }
 
-    fn removed(&self) -> impl Iterator<Item = &Value> {
-        self.deployed.services.iter().filter(|app| self.parts.remove.iter().any(|id| id == id_of(app)))
+    fn removed(&self) -> impl Iterator<Item = &ServiceOutline> {
+        self.deployed.definitions().filter(|app| self.parts.remove.contains(&app.id))
     }
 
-    pub async fn send(&mut self, master: &MasterClient) -> anyhow::Result<DeploymentResult> {
+    pub async fn send(&self, master: &MasterClient) -> anyhow::Result<DeploymentResult> {
         let mut query = self.query.clone();
         if !query.is_empty() {
-            query += &super::notes::parameter();
+            query += &notes::parameter();
         }
-        if self.is_whole {
-            return Ok(master
-                .call(Method::PUT, &format!("/v1/release?{QUERY}{query}"), Some(&self.document()))
-                .await?);
-        }
-        name_all(master, &self.parts.images).await?;
-        older_masters::send_secrets(master, &self.deployed, &self.parts, &mut self.translation, false)
-            .await?;
-        // They go first, since they may hold the ports and names that their successors need.
-        down::remove(master, &self.removed().map(parse).collect::<Result<Vec<_>, _>>()?, None, false).await?;
-        Ok(master
-            .call(Method::PUT, &format!("/v2/apps?{QUERY}{query}"), Some(&self.document()["apps"]))
-            .await?)
-    }
-
-    /// Returns the apps whose removal is a part of it. Older masters have removed them before.
-    fn removed_with_it(&self) -> Vec<&Value> {
-        if self.is_whole { self.removed().collect() } else { Vec::new() }
+        Ok(master.call(Method::PUT, &format!("/v1/release?{QUERY}{query}"), Some(&self.document())).await?)
     }
 
     /// Returns what to wait for, once the masters have accepted it.
@@ -105,43 +68,35 @@ impl PreparedRelease {
             .apps
             .values()
             .map(|app| app.id.clone())
-            .chain(self.started().map(|app| id_of(app).to_owned()));
-        let removed = self.removed_with_it().into_iter().map(|app| id_of(app).to_owned()).collect();
+            .chain(self.started().map(|app| app.id.clone()));
+        let removed = self.removed().map(|app| app.id.clone()).collect();
         AcceptedChange::of_many(answer, group.clone(), apps.collect(), removed).of_project(group, visitors)
     }
 
     /// Returns the services that `--no-recreate` leaves out, and that it starts because they are stopped.
-    fn started(&self) -> impl Iterator<Item = &Value> {
-        self.deployed.services.iter().filter(|app| {
-            let is_stopped = parse::<Service>(app).is_ok_and(|service| services::has_stopped(&service));
-            is_stopped
-                && self.selected.iter().any(|id| id == id_of(app))
-                && !self.translation.apps.contains_key(service_of(app))
-        })
+    fn started(&self) -> impl Iterator<Item = &ServiceOutline> {
+        let stopped = self.deployed.services.iter().filter(|service| services::has_stopped(service));
+        let is_left_out = |app: &&ServiceOutline| {
+            self.selected.contains(&app.id) && !self.translation.apps.contains_key(app.name())
+        };
+        stopped.map(|service| &service.definition).filter(is_left_out)
     }
 
     /// Returns the lines of the services that it changes, starts or removes.
     pub fn lines(&self) -> ServiceLines {
-        let others = self.started().chain(self.removed_with_it()).map(|app| (id_of(app), service_of(app)));
+        let others = self.started().chain(self.removed()).map(|app| (&*app.id, app.name()));
         ServiceLines::new(self.translation.apps.iter().map(|(name, app)| (&*app.id, &**name)).chain(others))
     }
 }
 
-/// Returns the parameters for the deployment, from a leading `&` on. If an image that was not built again lacks later commits, the
-/// release keeps the commit of the `last` one.
+/// Returns the parameters for the deployment, from a leading `&` on.
 pub fn query(project: &Project, args: &UpArgs, last: &ReleaseList, unbuilt: &[(String, String)]) -> String {
     if args.is_for_run {
         return String::new();
     }
-    let mut commit = git::head(&project.directory);
-    let deployed = last.releases.iter().find(|it| it.current).and_then(|it| it.origin.commit.as_ref());
-    for (deployed, (image, context)) in deployed.into_iter().cycle().zip(unbuilt) {
-        if git::has_changed_since(&project.directory.join(context), deployed) {
-            local::warn(&format!(
-                "{image} is still the build of {deployed:.10}: `up --build` deploys the commits since"
-            ));
-            commit = Some((deployed.clone(), true));
-        }
+    let commit = git::head(&project.directory);
+    if let Some((head, _)) = &commit {
+        note_old_builds(project, head, last, unbuilt);
     }
     let expires = args.expiry.expires.map(|expires| format!("&expires={expires}")).unwrap_or_default();
     releases::query_of_commit(&args.release, commit)
@@ -149,13 +104,52 @@ pub fn query(project: &Project, args: &UpArgs, last: &ReleaseList, unbuilt: &[(S
         + &Repository::around(&project.directory).parameter(last)
 }
 
+/// Says once for each commit which images were not built again although their sources have changed, and has the release remember
+/// the commit that they are from.
+fn note_old_builds(project: &Project, head: &str, last: &ReleaseList, unbuilt: &[(String, String)]) {
+    let released = || last.releases.iter().find_map(|release| release.origin.commit.as_deref());
+    let built = notes::built_commit(&last.notices).or_else(released).unwrap_or(head);
+    let old =
+        unbuilt.iter().filter(|(_, context)| git::has_changed_since(&project.directory.join(context), built));
+    let old = Vec::from_iter(old.map(|(image, _)| image.as_str()));
+
+    notes::record_built_commit(if old.is_empty() { head } else { built });
+    if !old.is_empty() {
+        let is = if old.len() == 1 { "is still the build" } else { "are still the builds" };
+        notes::warn(&format!(
+            "{} {is} of {built:.10}: `up --build` deploys the commits up to {head:.10}",
+            old.join(", ")
+        ));
+    }
+}
+
+/// Says whose changes a release replaces that were made without the project's files, as by `scale` or `curl`.
+pub(super) fn report_replaced(known: &ReleaseList, plan: &ReleasePlan) {
+    let is_changed =
+        |id: &&String| plan.plan.apps.iter().any(|app| app.app == **id && !app.changes.is_empty());
+    for release in known.releases.iter().take_while(|release| release.implicit) {
+        let apps = Vec::from_iter(release.changed.iter().filter(is_changed).map(String::as_str));
+        if !apps.is_empty() {
+            let origin = releases::origin(&release.origin);
+            local::warn(&format!(
+                "this replaces {origin}, which has changed {} without these files",
+                apps.join(", ")
+            ));
+        }
+    }
+}
+
 /// Warns, and asks at a terminal, before a checkout replaces newer work or repeats a release that the masters have rolled back.
-pub async fn check_checkout(project: &Project, args: &UpArgs, known: &ReleaseList) -> anyhow::Result<()> {
-    let (Some((commit, is_dirty)), Some(last)) = (git::head(&project.directory), known.releases.first())
-    else {
+pub(crate) async fn check_checkout(
+    project: &Project,
+    args: &UpArgs,
+    known: &ReleaseList,
+) -> anyhow::Result<()> {
+    let mut releases = known.releases.iter().filter(|release| !release.implicit);
+    let (Some((commit, is_dirty)), Some(last)) = (git::head(&project.directory), releases.next()) else {
         return Ok(());
     };
-    let failed = known.releases.get(1).filter(|before| before.rolled_back && last.origin.by == "auto-revert");
+    let failed = releases.next().filter(|before| before.rolled_back && last.origin.by == "auto-revert");
 
     let warning = if let Some(failed) = failed
         && failed.origin.commit.as_ref() == Some(&commit)
@@ -182,7 +176,7 @@ pub async fn check_checkout(project: &Project, args: &UpArgs, known: &ReleaseLis
 }
 
 /// Asks at a terminal before a service loses members, or one that has data restarts for anything but a new image or new files.
-pub async fn confirm_restarts(master: &MasterClient, plan: &ReleasePlan) -> anyhow::Result<()> {
+pub(crate) async fn confirm_restarts(master: &MasterClient, plan: &ReleasePlan) -> anyhow::Result<()> {
     for warning in &plan.effects.fewer_members {
         ensure!(confirm(&format!("{warning}. Go on? [y/N]")).await?, "nothing was changed");
     }

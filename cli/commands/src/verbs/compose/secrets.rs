@@ -14,7 +14,7 @@ use crate::args::DataArgs;
 use crate::output::terminal;
 
 /// Lets the secrets that this checkout lacks be those that the cluster has `stored`.
-pub fn take_missing_from_cluster(project: &mut Project, stored: &[String]) {
+pub(crate) fn take_missing_from_cluster(project: &mut Project, stored: &[String]) {
     let group = group_id(&project.name);
     let declared = project.config.get_mut("secrets").and_then(|secrets| secrets.as_object_mut());
     for (key, secret) in declared.into_iter().flatten() {
@@ -57,7 +57,7 @@ pub fn read_all(translation: &Translation, args: &DataArgs) -> anyhow::Result<Ve
 }
 
 /// Fails if the plan shows that the secrets to be `sent` would replace a value without the user having asked for it.
-pub fn refuse_unasked(
+pub(crate) fn refuse_unasked(
     translation: &Translation,
     sent: &[ReleasedSecret],
     plan: &api::ReleasePlan,

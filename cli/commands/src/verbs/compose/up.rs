@@ -14,15 +14,15 @@ use compose::translate::Translation;
 use compose::translate::definition::AppDefinition;
 use serde_json::{Value, json};
 
-use super::deployed::{DeployedProject, id_of, service_of};
+use super::deployed::DeployedProject;
+use super::outline::ServiceOutline;
 use super::releases::{self, PreparedRelease};
-use super::{check, images, local, network, notes, older_masters, secrets, volumes};
+use super::{check, images, local, network, notes, secrets, volumes};
 use crate::args::{ChangeArgs, Expires, Output, UpArgs, WaitArgs};
 use crate::changing::plan;
 use crate::changing::releases::print_effects;
 use crate::changing::uploads::files::LocalFiles;
 use crate::changing::wait::wait_for_services;
-use crate::lookups::cluster::require_0_5;
 use crate::lookups::routes::print_urls;
 use crate::output::listing::{Listing, parse};
 use crate::output::table::print_json;
@@ -35,7 +35,7 @@ pub(super) const QUERY: &str = "force=true&partialUpdate=false&strict=true";
 const RECREATED_LABEL: &str = "gantry.recreatedAt";
 
 /// Deploys a Compose file that `deploy` was given, together with its override file.
-pub async fn deploy_file(
+pub(crate) async fn deploy_file(
     master: &MasterClient,
     output: Output,
     file: &Path,
@@ -80,7 +80,7 @@ pub async fn run(
     project: &Project,
     args: &UpArgs,
 ) -> anyhow::Result<ExitCode> {
-    let (mut release, planned) = prepare(master, project, args).await?;
+    let (release, planned) = prepare(master, project, args).await?;
     // The plan and the addresses at the end show the new routes and images.
     let ReleasePlan { effects, plan: of_apps, .. } = parse(&planned)?;
     let effects = ReleaseEffects { added_routes: Vec::new(), changed_images: Vec::new(), ..effects };
@@ -93,9 +93,6 @@ pub async fn run(
     super::anonymous::carry_over(master, &release.translation).await?;
     let answer = release.send(master).await?;
     print_effects(&effects, false);
-    if !release.starts_services {
-        older_masters::start_stopped(master, &release.deployed, &release.selected, args.wait_timeout).await?;
-    }
 
     let wait = WaitArgs { force: true, detach: args.no_wait, timeout: args.wait_timeout };
     let change = release.change(&answer, args.watch_visitors.unwrap_or_default());
@@ -141,6 +138,7 @@ pub(super) async fn prepare(
             .await?;
     let files = std::mem::take(&mut draft.files);
     let guards_secret_files = up.guards_secret_files();
+    let earlier = up.known.releases.clone();
     let mut release = up.assemble(draft, &images).await?;
 
     let planned = if args.is_for_run && args.no_deps {
@@ -148,7 +146,7 @@ pub(super) async fn prepare(
         warn_of_other_builds(&release);
         Value::Null
     } else {
-        plan_and_ask(master, &release, args, guards_secret_files).await?
+        plan_and_ask(master, &project, &earlier, &release, args, guards_secret_files).await?
     };
 
     if !args.plan {
@@ -171,8 +169,8 @@ struct Known {
 /// The project as apps, before it has its images and data.
 struct Draft {
     translation: Translation,
-    /// The deployed services that are to be removed.
-    orphans: Vec<Value>,
+    /// The ids of the deployed services that are to be removed.
+    orphans: Vec<String>,
     /// The ids of the apps that were asked for, including those that `--no-recreate` leaves as they are.
     selected: BTreeSet<String>,
     files: LocalFiles,
@@ -188,17 +186,16 @@ struct Up<'a> {
 async fn read(master: &MasterClient, project: &Project, args: &UpArgs) -> anyhow::Result<Known> {
     // Over SSH each request in a row costs a round trip.
     let group = compose::translate::group_id(&project.name);
-    let (supported, deployed, releases, ca, volumes, secrets) = tokio::join!(
-        require_0_5(master, "Compose projects from this version of clusterctl"),
+    let (deployed, releases, ca, volumes, secrets) = tokio::join!(
         DeployedProject::read(master, &project.name),
         crate::changing::releases::read(master, &group),
         master.get_optional::<Value>("/v1/ca"),
         volumes::names(master, &group),
         super::deployed::secrets(master),
     );
-    supported?;
+
     let (deployed, releases) = (deployed?, releases?);
-    check::require_current_agents(master, &deployed.services).await?;
+
     if !args.is_for_run {
         releases::check_checkout(project, args, &releases).await?;
     }
@@ -215,9 +212,6 @@ impl Up<'_> {
         let Self { master, project, args, known } = self;
         let Known { deployed, releases, .. } = known;
         let mut translation = local::translate(project, known.stores_secrets, known.volumes.clone())?;
-        if !releases.takes_releases {
-            older_masters::adapt(&mut translation)?;
-        }
 
         let is_preview = args.expiry.expires.map_or(!releases.expiries.is_empty(), |it| it != Expires::Never);
         if is_preview && !args.is_for_run {
@@ -226,23 +220,21 @@ impl Up<'_> {
         network::move_ports(master, deployed, &mut translation, &args.move_port).await?;
         network::leave_routers(master, &deployed.group, &mut translation).await?;
 
-        let is_orphan = |app: &&Value| {
-            let service = service_of(app);
+        let is_orphan = |app: &&ServiceOutline| {
+            let service = app.name();
             !translation.apps.contains_key(service) && !project.disabled.iter().any(|name| name == service)
         };
-        let mut orphans = Vec::from_iter(deployed.services.iter().filter(is_orphan).cloned());
-        let selected = select(&mut translation, args, &deployed.services, master.now())?;
+        let mut orphans = Vec::from_iter(deployed.definitions().filter(is_orphan).map(|app| app.id.clone()));
+        let selected = select(&mut translation, args, deployed, master.now())?;
 
         let mut files = LocalFiles::default();
         for (service, app) in &mut translation.apps {
-            if releases.takes_releases {
-                app.files_owner = local::owner_of_files(app, &project.directory);
-            }
+            app.files_owner = local::owner_of_files(app, &project.directory);
             local::read_files(&mut files, app, &place(project, service)).await?;
         }
 
         if !orphans.is_empty() && !args.remove_orphans {
-            let ids = Vec::from_iter(orphans.iter().map(id_of)).join(", ");
+            let ids = orphans.join(", ");
             local::warn(&format!("the project no longer has {ids}; --remove-orphans removes them"));
             orphans.clear();
         }
@@ -252,9 +244,7 @@ impl Up<'_> {
 
     /// Asks the masters whether they would take the apps.
     async fn check(&self, draft: &Draft) -> anyhow::Result<()> {
-        let orphans =
-            check::Orphans { apps: &draft.orphans, are_in_release: self.known.releases.takes_releases };
-        check::check(self.master, self.project, &draft.translation, orphans, self.args).await
+        check::check(self.master, self.project, &draft.translation, &draft.orphans, self.args).await
     }
 
     fn guards_secret_files(&self) -> bool {
@@ -277,7 +267,7 @@ impl Up<'_> {
 
         let secrets = self.read_secrets(translation)?;
         let replaces_any = secrets.iter().any(|secret| self.known.secrets.contains(&secret.name));
-        if !replaces_any || !self.known.releases.takes_releases {
+        if !replaces_any {
             return Ok(());
         }
 
@@ -311,12 +301,12 @@ impl Up<'_> {
 
         releases::begin(master, &known.deployed.group, args).await?;
         let selected = Vec::from_iter(draft.selected);
-        let starts_services = known.releases.starts_services && known.releases.takes_releases;
+
         let parts = ReleaseDocument {
-            remove: draft.orphans.iter().map(|app| id_of(app).to_owned()).collect(),
+            remove: draft.orphans,
             secrets: Some(secrets),
             images: images.upload(master, &draft.translation).await?,
-            start: if starts_services { selected.clone() } else { Vec::new() },
+            start: selected.clone(),
             ..ReleaseDocument::default()
         };
         Ok(PreparedRelease {
@@ -325,8 +315,6 @@ impl Up<'_> {
             translation: draft.translation,
             parts,
             selected,
-            is_whole: known.releases.takes_releases,
-            starts_services,
         })
     }
 }
@@ -334,6 +322,8 @@ impl Up<'_> {
 /// Has the masters plan the release, refuses what would lose something unasked, and asks before services with data restart.
 async fn plan_and_ask(
     master: &MasterClient,
+    project: &Project,
+    earlier: &ReleaseList,
     release: &PreparedRelease,
     args: &UpArgs,
     guards_secret_files: bool,
@@ -341,12 +331,15 @@ async fn plan_and_ask(
     let planned = plan::despite_protection(master, args.plan, async || release.plan(master).await).await?;
     let plan: ReleasePlan = parse(&planned)?;
 
+    super::unset_variables::refuse_emptied(project, &release.translation, &plan)?;
+    super::unset_variables::refuse_lost_inputs(project, &earlier.notices, &plan)?;
     let sent = release.parts.secrets.as_deref().unwrap_or_default();
     secrets::refuse_unasked(&release.translation, sent, &plan, guards_secret_files)?;
     let replaced = Vec::from_iter(plan.plan.apps.iter().filter(|app| app.replaced > 0).map(|app| &*app.app));
     volumes::refuse_changed_files(master, &release.deployed, &release.translation, &replaced, &args.data)
         .await?;
 
+    releases::report_replaced(earlier, &plan);
     if !args.plan && !args.yes {
         releases::confirm_restarts(master, &plan).await?;
     }
@@ -355,7 +348,7 @@ async fn plan_and_ask(
 
 fn warn_of_other_builds(release: &PreparedRelease) {
     let runs =
-        |name: &&String| release.deployed.services.iter().any(|app| app["pushedImages"].get(name).is_some());
+        |name: &&String| release.deployed.definitions().any(|app| app.pushed_images.contains_key(*name));
     for name in release.parts.images.iter().map(|image| &image.name).filter(runs) {
         local::warn(&format!(
             "this runs your build of {name}, not the deployed one. The next `up` or `clusterctl restart APP` deploys yours"
@@ -414,7 +407,7 @@ pub(super) fn place(project: &Project, service: &str) -> String {
 fn select(
     translation: &mut Translation,
     args: &UpArgs,
-    deployed: &[Value],
+    deployed: &DeployedProject,
     now: Timestamp,
 ) -> anyhow::Result<BTreeSet<String>> {
     let Translation { apps, builds, secrets, .. } = translation;
@@ -429,9 +422,9 @@ fn select(
         }
     }
     apps.retain(|name, app| {
-        let before = deployed.iter().find(|before| id_of(before) == app.id);
+        let before = deployed.definition(&app.id);
         let recreated = (args.force_recreate && named.contains(name)).then(|| now.to_string());
-        let recreated = recreated.or_else(|| Some(before?["labels"][RECREATED_LABEL].as_str()?.to_owned()));
+        let recreated = recreated.or_else(|| before?.labels.get(RECREATED_LABEL).cloned());
         app.labels.extend(recreated.map(|time| (RECREATED_LABEL.to_owned(), time)));
         if args.no_deps {
             app.dependency_conditions = None;
@@ -474,7 +467,7 @@ mod tests {
         let mut translation = Translation { apps, secrets, ..Translation::default() };
         let mut up = |name: &str| {
             let args = UpArgs { services: vec![name.to_owned()], ..UpArgs::default() };
-            select(&mut translation, &args, &[], Timestamp::default())
+            select(&mut translation, &args, &DeployedProject::default(), Timestamp::default())
         };
         assert!(up("nope").is_err());
         up("web").unwrap();

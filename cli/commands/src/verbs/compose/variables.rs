@@ -5,8 +5,7 @@ use std::path::{Component, Path};
 
 use anyhow::{Context, ensure};
 use api::{VariableChanges, VariableList};
-use base::cold::ColdCollect;
-use client::{MasterClient, Method, StatusCode};
+use client::{MasterClient, Method};
 use compose::Options;
 use compose::translate::group_id;
 use serde_json::json;
@@ -28,7 +27,7 @@ fn path_of(options: &Options) -> anyhow::Result<(String, String)> {
     Ok((format!("/v1/variables{group}"), group))
 }
 
-/// Returns the options with the project's variables. Masters of 0.5 have none.
+/// Returns the options with the project's variables.
 pub async fn added_to(master: &MasterClient, options: &Options) -> anyhow::Result<Options> {
     let (path, group) = path_of(options)?;
     let stored = master.get_optional::<VariableList>(&path).await?.unwrap_or_default().variables;
@@ -45,15 +44,12 @@ pub async fn run(
     verb: EnvVerb,
 ) -> anyhow::Result<()> {
     let (path, group) = path_of(options)?;
-    let supported = |error: client::ClientError| match error.has_status(StatusCode::NOT_FOUND) {
-        true => anyhow::anyhow!("the masters keep no variables: upgrade them to 0.6 or later"),
-        false => error.into(),
-    };
+
     let stored = master.get_optional::<VariableList>(&path).await?.unwrap_or_default().variables;
     let mut changes = VariableChanges::default();
     match verb {
         EnvVerb::List { values } => {
-            return list(output, master.get(&path).await.map_err(supported)?, values, &group);
+            return list(output, master.get(&path).await?, values, &group);
         }
         EnvVerb::Unset { names } => changes.unset = names,
         EnvVerb::Set { variables } => {
@@ -82,7 +78,7 @@ pub async fn run(
         }
     }
     match master.execute(Method::PATCH, &path, Some(&json!(changes))).await {
-        Err(error) if changes.unset.is_empty() => return Err(supported(error)),
+        Err(error) if changes.unset.is_empty() => return Err(error.into()),
         done => done?,
     }
     stale_copies(&stored, &changes.set).iter().for_each(|warning| local::warn(warning));
@@ -118,7 +114,7 @@ fn key(file: &Path, name: &str) -> String {
 
 fn list(output: Output, list: VariableList, shows_values: bool, group: &str) -> anyhow::Result<()> {
     let shown = list.variables.into_iter().map(|(name, value)| (name, Some(value).filter(|_| shows_values)));
-    let shown = shown.cold_collect::<BTreeMap<_, _>>();
+    let shown = shown.collect::<BTreeMap<_, _>>();
     if output == Output::Json {
         return print_json(&json!({"variables": shown}));
     }

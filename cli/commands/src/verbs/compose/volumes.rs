@@ -14,12 +14,10 @@ use std::io::{self, IsTerminal};
 
 use anyhow::Context;
 use api::{VolumeInfo, VolumeList};
-use base::cold::{ColdCollect, ColdSort};
 use client::{MasterClient, Method};
 use compose::Project;
 use compose::translate::definition::{AppDefinition, Files, SharedMount};
 use compose::translate::{KeptFolder, LocalPath, PROJECT_LABEL, Translation, nested_volume};
-use serde_json::Value;
 use spec::wire::TaskControl;
 use transfer::TransferBody;
 
@@ -35,9 +33,9 @@ use crate::output::question::confirm;
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
 
-pub use self::members::check_members;
-pub use self::run_output::fetch_output;
-pub use self::task_copies::refuse_changed_files;
+pub(crate) use self::members::check_members;
+pub(crate) use self::run_output::fetch_output;
+pub(crate) use self::task_copies::refuse_changed_files;
 
 /// The label whose change replaces the tasks of an app after an edit of its folders.
 const EDITS_LABEL: &str = "gantry.folders.revision";
@@ -67,7 +65,7 @@ pub async fn names(master: &MasterClient, group: &str) -> anyhow::Result<BTreeSe
 }
 
 /// Lets definitions that are deployed without `up` fill their volumes from the local folders.
-pub fn name_sources(translation: &mut Translation) {
+pub(crate) fn name_sources(translation: &mut Translation) {
     // Only a directory can fill a volume.
     for app in translation.apps.values_mut() {
         for mount in std::mem::take(&mut app.shared_volumes) {
@@ -104,6 +102,9 @@ pub async fn plan(
     only_plans: bool,
 ) -> anyhow::Result<DataPlan> {
     let existing = existing(master, &deployed.group).await?;
+    if !args.start_empty {
+        host_paths::refuse_empty_successors(master, deployed, translation).await?;
+    }
     host_paths::locate(master, deployed, translation).await?;
     let comparison = Comparison { master, project, deployed, translation, args, existing: &existing };
     let (folders, mut errors) = comparison.run(only_plans).await?;
@@ -172,11 +173,8 @@ impl Comparison<'_> {
         let Self { master, project, deployed, translation, args, existing } = *self;
         let mut errors = task_copies::unsaved(master, deployed, translation, args).await?;
 
-        let before: Vec<&Value> =
-            deployed.services.iter().filter_map(|app| app["sharedVolumes"].as_array()).flatten().collect();
-        for (name, part) in
-            before.iter().filter_map(|mount| mount["name"].as_str().zip(mount["subPath"].as_str()))
-        {
+        let before = Vec::from_iter(deployed.definitions().flat_map(|app| &app.shared_volumes));
+        for (name, part) in before.iter().filter_map(|mount| Some((&mount.name, mount.sub_path.as_ref()?))) {
             if let Some(older) = existing.get(&nested_volume(name, part)) {
                 errors.push(format!(
                     "{part} in {name} is in use, and {0} has earlier data of the same folder: back that up, and then `clusterctl \
@@ -188,10 +186,7 @@ impl Comparison<'_> {
 
         let mut folders = Vec::new();
         for (name, folder) in mounted_folders(translation) {
-            let seed = before
-                .iter()
-                .filter(|mount| mount["name"] == **name)
-                .find_map(|mount| mount["tree"].as_str());
+            let seed = before.iter().filter(|mount| mount.name == **name).find_map(|mount| mount.tree);
             let update =
                 FolderUpdate::plan(master, project, name, folder, existing.get(name), seed, args).await;
             let update =
@@ -208,7 +203,7 @@ impl Comparison<'_> {
 fn mounted_folders(translation: &Translation) -> Vec<(&String, &KeptFolder)> {
     let mut kept =
         Vec::from_iter(translation.storage.folders.iter().filter(|(name, _)| is_mounted(translation, name)));
-    kept.cold_sort_by(|(_, one), (_, other)| other.path.cmp(&one.path));
+    kept.sort_by(|(_, one), (_, other)| other.path.cmp(&one.path));
     kept
 }
 
@@ -235,7 +230,7 @@ fn note_ties(translation: &Translation) {
         translation.apps.iter().filter(|(_, app)| !app.shared_volumes.is_empty()).map(|(service, app)| {
             format!(
                 "{service} ({})",
-                Vec::from_iter(app.shared_volumes.iter().map(shown).cold_collect::<BTreeSet<_>>()).join(", ")
+                Vec::from_iter(app.shared_volumes.iter().map(shown).collect::<BTreeSet<_>>()).join(", ")
             )
         });
     let tied = Vec::from_iter(tied).join(", ");
@@ -318,7 +313,8 @@ async fn offer_take_over(
 
 impl DataPlan {
     /// Copies the data. A task may write until it has ended, so the services whose files are to be replaced stop first, and the
-    /// folders are compared once more. The release that follows starts those services.
+    /// folders are compared once more. The release that follows starts those services. One that has to wait for others starts at once,
+    /// since the release may fail before its turn.
     pub async fn send(
         mut self,
         master: &MasterClient,
@@ -327,7 +323,7 @@ impl DataPlan {
         translation: &mut Translation,
         args: &DataArgs,
     ) -> anyhow::Result<()> {
-        let writers = self.running_writers(deployed, translation)?;
+        let mut writers = self.running_writers(deployed, translation)?;
         if writers.is_empty() || args.is_for_command {
             return self.copy(master, translation).await;
         }
@@ -343,28 +339,38 @@ impl DataPlan {
             self.copy(master, translation).await
         };
         let replaced = replaced.await;
-        if replaced.is_err() {
-            control::apply(master, writers, &TaskControl::Start).await?;
+        if replaced.is_ok() {
+            writers.retain(|writer| {
+                let mut apps = translation.apps.values();
+                apps.any(|app| app.id == writer.definition.id && !app.dependencies.is_empty())
+            });
         }
+        control::apply(master, writers, &TaskControl::Start).await?;
         replaced
     }
 
-    /// Returns the services of the release that run, and can write to a folder in which the edits replace what tasks have written.
+    /// Returns the running services of the release that have to stop for the edits: those whose writes are replaced, and those that can
+    /// write to an edited file and are stopped by their update anyway. For the others, the agent replaces no file that they have open.
     fn running_writers(
         &self,
         deployed: &DeployedProject,
         translation: &Translation,
     ) -> anyhow::Result<Vec<Service>> {
-        let overwritten = Vec::from_iter(self.folders.iter().filter_map(FolderUpdate::overwritten_volume));
-        let writes = |mount: &SharedMount| !mount.read_only && overwritten.contains(&mount.name.as_str());
-        let mut writers = services::all_of(deployed)?;
+        let has_to_stop = |app: &AppDefinition| {
+            let is_single = app.instances.unwrap_or(1) == 1 && app.autoscale.is_none();
+            let stops_first = is_single && app.upgrade_strategy.maximum_over_capacity == Some(0.0);
+            app.shared_volumes.iter().filter(|mount| !mount.read_only).any(|mount| {
+                let mut folders = self.folders.iter();
+                folders.any(|it| it.replaces_writes_in(mount) || stops_first && it.replaces_files_in(mount))
+            })
+        };
+        let mut writers = deployed.with_one_offs();
         writers.retain(|service| {
             let app = translation.apps.values().find(|app| app.id == service.definition.id);
             let runs = services::containers(service)
                 .into_iter()
                 .any(|task| services::state_of(task) == DockerState::Running);
-            runs && service.definition.restart_in_place
-                && app.is_some_and(|app| app.shared_volumes.iter().any(writes))
+            runs && service.definition.restart_in_place && app.is_some_and(has_to_stop)
         });
         Ok(writers)
     }
@@ -436,7 +442,7 @@ fn joint_needs(translation: &Translation, name: &str) -> Option<AppDefinition> {
         cpus: sum(|app| app.cpus),
         mem: sum(|app| app.mem),
         constraints: Vec::from_iter(
-            apps.iter().flat_map(|app| app.constraints.clone()).cold_collect::<BTreeSet<_>>(),
+            apps.iter().flat_map(|app| app.constraints.clone()).collect::<BTreeSet<_>>(),
         ),
         port_definitions: Some([]),
         shared_volumes: names.into_iter().map(mount).collect(),

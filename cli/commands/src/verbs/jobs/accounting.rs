@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Context;
 use api::{RunDetails, RunPhase, RunSummary, UsageReport};
-use base::cold::ColdCollect;
 use base::time::Timestamp;
 use client::MasterClient;
 use serde_json::Value;
@@ -19,10 +17,7 @@ use crate::output::listing::{Listing, parse};
 use crate::output::table::{age, in_one_unit, table, text};
 
 async fn read(master: &MasterClient, path: &str) -> anyhow::Result<Value> {
-    master
-        .get_optional(path)
-        .await?
-        .context("the masters do not have this list: upgrade them to 0.5 or later")
+    Ok(master.get(path).await?)
 }
 
 /// Lists the runs of all jobs, unless the arguments name a job or a run.
@@ -89,7 +84,7 @@ pub async fn runs(master: &MasterClient, output: Output, args: &RunsArgs) -> any
 /// Names the first machine of a run, and counts the others.
 fn hosts(run: &RunDetails) -> String {
     let tasks = run.tasks.iter().filter(|task| task.completed_at.is_none() || run.completed_at.is_some());
-    let hosts: BTreeSet<&String> = tasks.filter_map(|task| task.host.as_ref()).cold_collect();
+    let hosts: BTreeSet<&String> = tasks.filter_map(|task| task.host.as_ref()).collect();
     match hosts.len() {
         0 | 1 => text(hosts.first()),
         count => format!("{} +{}", text(hosts.first()), count - 1),

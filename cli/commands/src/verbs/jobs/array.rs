@@ -6,18 +6,17 @@ use std::path::Path;
 use anyhow::{bail, ensure};
 use api::limits::BODY_BYTES_MAX;
 use api::{ArrayInfo, RunDetails, RunTaskInfo, TaskPhase};
-use base::cold::ColdCollect;
 use base::ids::RunId;
 use client::MasterClient;
 use futures_util::{StreamExt, stream};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 use spec::job::{JobArray, index_name};
+use system::shell::quote;
 
 use super::run_output::FollowedRun;
 use super::run_watch::RunWatch;
 use crate::args::{ArrayArgs, CollectArgs, Output, RunArgs};
-use crate::host::shell::quote;
 use crate::host::text_file;
 use crate::inside_tasks::collect::{DOWNLOADS_MAX, download, shown_path};
 use crate::inside_tasks::logs::log_tasks::LogTask;
@@ -33,7 +32,7 @@ const MISSING_SHOWN: usize = 5;
 const BAR: &str = "[{bar:24}] {pos}/{len}, {msg}, {elapsed}";
 
 /// Makes the job of a command an array, if the options ask for one.
-pub fn add_array(job: &mut Value, args: &ArrayArgs) -> anyhow::Result<()> {
+pub(crate) fn add_array(job: &mut Value, args: &ArrayArgs) -> anyhow::Result<()> {
     if !args.is_array() {
         return Ok(());
     }
@@ -60,7 +59,7 @@ pub fn add_array(job: &mut Value, args: &ArrayArgs) -> anyhow::Result<()> {
 }
 
 /// Fails unless the indexes of `job` stand for the same lines as those of the saved job, since `--failed` goes by index.
-pub async fn check_same_lines(master: &MasterClient, job: &Value) -> anyhow::Result<()> {
+pub(crate) async fn check_same_lines(master: &MasterClient, job: &Value) -> anyhow::Result<()> {
     let id = job_id(job)?;
     let Some(saved) = master.get_optional::<Value>(&format!("/v1/jobs/{id}")).await? else { return Ok(()) };
     let [saved, new] = [&saved, job].map(|job| job["array"]["lines"].as_array().cloned().unwrap_or_default());
@@ -206,7 +205,7 @@ impl<'a> IndexResults<'a> {
         if args.collect.is_empty() {
             return problems;
         }
-        let failed: BTreeSet<String> = array.failed_indexes.iter().copied().map(index_name).cold_collect();
+        let failed: BTreeSet<String> = array.failed_indexes.iter().copied().map(index_name).collect();
         let is_success = |task: &RunTaskInfo| task.status() == TaskPhase::Finished;
         // The latest attempt of an index is listed last.
         let named = run.tasks.iter().rev().filter_map(|task| Some((task.instance.as_ref()?, task)));

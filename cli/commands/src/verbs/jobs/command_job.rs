@@ -54,7 +54,6 @@ pub fn job_of(args: &RunArgs, group: &str) -> Value {
     if let Some(seconds) = args.time {
         job["run"]["maxRunSeconds"] = seconds.into();
     }
-    // Absent unless they are asked for: masters of 0.3 do not know them.
     if let Some(priority) = args.priority {
         job["priority"] = priority.into();
     }
@@ -224,6 +223,6 @@ mod tests {
             shell_command(&arguments.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>())
         };
         assert_eq!(command(&["echo a; echo b"]), "echo a; echo b");
-        assert_eq!(command(&["echo", "a b", "x=1"]), "echo 'a b' x=1");
+        assert_eq!(command(&["echo", "a b", "x=1"]), "echo 'a b' 'x=1'");
     }
 }

@@ -17,11 +17,7 @@ pub async fn follow(master: &MasterClient, run: &RunId) -> anyhow::Result<bool> 
     let mut watch = RunWatch::with_dependents(master, run).await.with_context(lost)?;
     let mut told = BTreeSet::new();
     loop {
-        let parts = watch
-            .run
-            .dependents
-            .as_ref()
-            .context("--with-dependents needs all masters to be of 0.4 or later")?;
+        let parts = watch.run.dependents.as_ref().context("the master has not listed the dependent runs")?;
         for line in parts.iter().filter_map(line_of) {
             if told.insert(line.clone()) {
                 print_note(line).await;

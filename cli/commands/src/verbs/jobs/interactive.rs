@@ -4,9 +4,9 @@
 use base::ids::RunId;
 use client::{MasterClient, Method};
 use spec::wire::exec::ExecOptions;
+use system::shell::quote;
 
 use crate::args::RunArgs;
-use crate::host::shell::quote;
 use crate::inside_tasks::exec::{Session, Streams, find_task};
 use crate::lookups::jobs::run_path;
 use crate::output::terminal;

@@ -23,6 +23,7 @@ use client::{MasterClient, Method};
 use serde_json::Value;
 
 use self::waiting::wait_text;
+use crate::args::nouns::JobsVerb;
 use crate::args::{GREEN, JobsArgs, Output, RED, YELLOW};
 use crate::changing::definition::SourcedDefinition;
 use crate::changing::uploads::files::LocalFiles;
@@ -85,7 +86,9 @@ async fn run_to_stop(master: &MasterClient, id: &str) -> anyhow::Result<RunId> {
     let with_colleagues = find_job(master, id).await?;
     if let Some(other) = with_colleagues.iter().flat_map(|job| runs_left(job, false)).next() {
         let (run, submitter) = (format!("{id}/{}", other.id), text(other.submitter.as_ref()));
-        bail!("no run of yours is active in job {id}. To stop the one of {submitter}: clusterctl stop {run}");
+        bail!(
+            "no run of yours is active in job {id}. {submitter} or an operator can stop theirs: clusterctl stop {run}"
+        );
     }
     bail!("no run of job {id} is active: `clusterctl runs {id}` shows how the last ones ended")
 }
@@ -111,35 +114,50 @@ fn print_answer(output: Output, answer: &Value, line: &str) -> anyhow::Result<()
 
 /// Lists jobs, or starts, saves or removes one.
 pub async fn jobs(master: &MasterClient, output: Output, args: JobsArgs) -> anyhow::Result<()> {
-    if let Some(job) = args.start {
-        ensure!(
-            !job.trim_matches('/').contains('/'),
-            "{job} is not the id of a job. To run a scheduled service now: clusterctl restart {job}"
-        );
-        let run = master.call(Method::POST, &format!("/v1/jobs/{job}/runs"), None).await?;
-        return print_answer(output, &run, &format!("{job}/{}", parse::<RunDetails>(&run)?.id));
-    }
-    if let Some(file) = args.save {
-        let (mut job, mut files) = (read_job(&file, args.allow_unknown)?, LocalFiles::default());
-        files.add(&mut job.json, &file).await?;
-        files.upload(master).await?;
-        let saved = put_job(master, &job.json, true).await.map_err(|error| job.locate(error))?;
-        return print_answer(output, &saved, &format!("job {} is saved", job_id(&job.json)?));
-    }
-    if let Some(job) = args.remove {
-        if let Some(JobInfo { definition: found, .. }) =
-            master.get_optional(&format!("/v1/jobs/{job}")).await?
-        {
-            let roles = found["roles"].as_array().into_iter().flatten();
-            let mut parts = std::iter::once(&found["run"]).chain(roles);
-            let has_data = parts.any(|part| has_persistent(&part["volumes"]));
-            require_wipe(has_data.then(|| job.clone()).as_slice(), args.wipe)?;
+    let options = match args.verb {
+        Some(JobsVerb::Start { job }) => return start(master, output, job).await,
+        Some(JobsVerb::Save { file, allow_unknown }) => {
+            return save(master, output, file, allow_unknown).await;
         }
-        let path = format!("/v1/jobs/{job}?stopCurrentJobRuns=true{}", wipe_parameter(args.wipe));
-        let removed = master.call(Method::DELETE, &path, None).await?;
-        return print_answer(output, &removed, &format!("job {job} is removed"));
+        Some(JobsVerb::Remove { job, wipe }) => return remove(master, output, job, wipe).await,
+        Some(JobsVerb::List(options)) => options,
+        None => args.list,
+    };
+    show(output, options.watch, async || list(master, output).await).await
+}
+
+async fn start(master: &MasterClient, output: Output, job: String) -> anyhow::Result<()> {
+    ensure!(
+        !job.trim_matches('/').contains('/'),
+        "{job} is not the id of a job. To run a scheduled service now: clusterctl restart {job}"
+    );
+    let run = master.call(Method::POST, &format!("/v1/jobs/{job}/runs"), None).await?;
+    print_answer(output, &run, &format!("{job}/{}", parse::<RunDetails>(&run)?.id))
+}
+
+async fn save(
+    master: &MasterClient,
+    output: Output,
+    file: String,
+    allow_unknown: bool,
+) -> anyhow::Result<()> {
+    let (mut job, mut files) = (read_job(&file, allow_unknown)?, LocalFiles::default());
+    files.add(&mut job.json, &file).await?;
+    files.upload(master).await?;
+    let saved = put_job(master, &job.json, true).await.map_err(|error| job.locate(error))?;
+    print_answer(output, &saved, &format!("job {} is saved", job_id(&job.json)?))
+}
+
+async fn remove(master: &MasterClient, output: Output, job: String, wipe: bool) -> anyhow::Result<()> {
+    if let Some(JobInfo { definition: found, .. }) = master.get_optional(&format!("/v1/jobs/{job}")).await? {
+        let roles = found["roles"].as_array().into_iter().flatten();
+        let mut parts = std::iter::once(&found["run"]).chain(roles);
+        let has_data = parts.any(|part| has_persistent(&part["volumes"]));
+        require_wipe(has_data.then(|| job.clone()).as_slice(), wipe)?;
     }
-    show(output, args.list.watch, async || list(master, output).await).await
+    let path = format!("/v1/jobs/{job}?stopCurrentJobRuns=true{}", wipe_parameter(wipe));
+    let removed = master.call(Method::DELETE, &path, None).await?;
+    print_answer(output, &removed, &format!("job {job} is removed"))
 }
 
 async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {

@@ -5,19 +5,18 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use api::{ResultsBudget, RunDetails, RunPhase, RunResults, TaskPhase};
-use base::cold::ColdCollect;
 use base::ids::RunId;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
 use spec::app::{CheckpointSpec, ResultsSpec};
 use spec::job::saved_files::sandbox_path;
+use system::shell::quote;
 
 use super::run_watch::RunWatch;
 use super::waiting::wait_for_start;
 use super::{array, require_own_group, run_output};
 use crate::args::results::CollectRunArgs;
 use crate::args::{CollectArgs, Output, RunArgs};
-use crate::host::shell::quote;
 use crate::inside_tasks::collect::{Collection, RunFiles, saved_task, shown_path};
 use crate::inside_tasks::collect_output;
 use crate::inside_tasks::logs::log_tasks::unended_tasks;
@@ -28,7 +27,7 @@ use crate::output::terminal;
 /// Time between two questions whether a run has its first checkpoint.
 const CHECKPOINT_POLL: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Adds to a job what the options keep. What 0.4 could do works as it did, from sandboxes, until the whole cluster is upgraded.
+/// Adds to a job what the options keep.
 pub(super) async fn add_options(
     master: &MasterClient,
     args: &RunArgs,
@@ -51,22 +50,18 @@ pub(super) async fn add_options(
         {
             return Ok(());
         }
-        Err(error) if error.has_status(StatusCode::NOT_FOUND) => {
-            bail!("to keep results or checkpoints, upgrade the masters to 0.5 or later")
-        }
+
         budget => budget?,
     };
-    match budget.refusal {
-        Some(refusal) if needs_store => bail!(refusal),
-        _ if !needs_store && !budget.supported => return Ok(()),
-        _ => {}
+    if let Some(refusal) = budget.refusal.filter(|_| needs_store) {
+        bail!(refusal);
     }
     if keeps_results {
         let mut results = serde_json::from_value::<Option<ResultsSpec>>(job["results"].take())
             .context("results")?
             .unwrap_or_default();
         let paths: BTreeSet<String> =
-            results.paths.into_iter().chain(collect.iter().map(|path| shown_path(path))).cold_collect();
+            results.paths.into_iter().chain(collect.iter().map(|path| shown_path(path))).collect();
         results.paths = paths.into_iter().collect();
         results.keep_seconds = keep.unwrap_or(results.keep_seconds);
         job["results"] = json!(results);
@@ -245,7 +240,8 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
     let is_active = !run.id.is_empty() && run.completed_at.is_none();
     ensure!(!args.delete || !is_active, "{id} has not ended, so its results cannot be deleted yet");
     saved.failure.iter().for_each(|failure| terminal::print_error(failure));
-    if matches!(run.status(), RunPhase::Failed | RunPhase::Stopped) {
+    let is_unfinished = matches!(run.status(), RunPhase::Failed | RunPhase::Stopped) && !args.checkpoint;
+    if is_unfinished {
         terminal::print_error(&format!(
             "{id} has not succeeded, so this is only what it had written by then"
         ));
@@ -319,7 +315,11 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
     } else if is_active && !args.checkpoint {
         bail!("{id} has not ended, so there may be more: `clusterctl attach {id}` waits for it");
     }
-    Ok(if is_complete && !collection.has_failed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if is_complete && !collection.has_failed && !is_unfinished {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// `clusterctl attach`.

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use api::{CallerInfo, Rejections, RunDetails, RunParameters, RunPhase};
-use base::cold::ColdCollect;
 use base::ids::RunId;
 use client::{MasterClient, Method, StatusCode};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
 use serde_json::{Value, json};
+use system::shell::quote;
 use system::tasks::spawn_blocking;
 
 use super::command_job::job_of;
@@ -29,10 +29,8 @@ use crate::changing::uploads::files::LocalFiles;
 use crate::changing::uploads::images::LocalImages;
 use crate::connection::{has_status, refusal};
 use crate::host::ended_by_signal::{EndedBySignal, StopSignals};
-use crate::host::shell::quote;
 use crate::inside_tasks::collect;
 use crate::inside_tasks::logs::log_lines::Unwritable;
-use crate::lookups::cluster::{require_0_4, require_0_6};
 use crate::lookups::jobs::{job_id, put_job, run_path};
 use crate::output::listing::parse;
 use crate::output::table::text;
@@ -68,7 +66,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
     }
     let input = match WaitingInput::find(WRITER_START) {
         WaitingInput::Own => bail!("the command would not get this standard input. {INPUT_ADVICE}"),
-        WaitingInput::Shared | WaitingInput::Expected => RunInput::Withheld,
+        WaitingInput::Shared | WaitingInput::Silent => RunInput::Withheld,
         WaitingInput::None => RunInput::Empty,
     };
     let code = run_with_input(master, output, args, input).await?;
@@ -76,17 +74,12 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
         terminal::print_error(&format!("the command has not got this standard input. {INPUT_ADVICE}"));
         return Ok(if code == ExitCode::SUCCESS { ExitCode::FAILURE } else { code });
     }
-    if input == RunInput::Withheld && code != ExitCode::SUCCESS && has_shell(args) {
+    if input == RunInput::Withheld && code != ExitCode::SUCCESS {
         terminal::print_error(&format!(
             "Standard input is not passed on, so reading it is an error for the command. {INPUT_ADVICE}"
         ));
     }
     Ok(code)
-}
-
-/// Whether the run is of a command that the agent's shell starts.
-fn has_shell(args: &RunArgs) -> bool {
-    !args.command.is_empty() && args.image.is_none()
 }
 
 /// Like [`run`], for a caller that has decided about the input.
@@ -130,21 +123,15 @@ async fn save_and_run(
             args.command.is_empty() || args.name.is_some(),
             "with a command, --resume needs the --name of the earlier run"
         );
-        require_0_6(master, "--resume").await?;
     }
     let env = parameters_of(args).env;
     if let Err(wrong) = spec::job::check_parameters(&env) {
         return Err(anyhow!("--env: {}", text(wrong.list.first().map(|violation| &violation.message))));
     }
-    if !env.is_empty() {
-        require_0_4(master, "--env for a single run").await?;
-    } else if args.with_dependents {
-        require_0_4(master, "--with-dependents").await?;
-    }
+
     if let Some(framework) = args.gang.framework {
         let has_servers = framework == spec::job::Framework::PsLite;
         anyhow::ensure!(has_servers || args.gang.servers.is_none(), "--servers needs --framework ps-lite");
-        require_0_4(master, "--framework").await?;
     }
     if let Some(id) = &args.job {
         let job: Option<Value> = master.get_optional(&format!("/v1/jobs/{id}")).await?;
@@ -180,9 +167,7 @@ async fn save_and_run(
         }
     };
     array::add_array(&mut job, &args.array)?;
-    if args.array.is_array() {
-        require_0_4(master, "a job array").await?;
-    }
+
     if args.array.failed {
         ensure!(
             args.command.is_empty() || args.array.is_array(),
@@ -267,7 +252,7 @@ fn parameters_of(args: &RunArgs) -> RunParameters {
         .iter()
         .filter(|_| args.command.is_empty() || args.results.resume.is_some())
         .cloned()
-        .cold_collect();
+        .collect();
     RunParameters { env, resume: args.results.resume.clone(), ..RunParameters::default() }
 }
 
@@ -275,11 +260,7 @@ fn parameters_of(args: &RunArgs) -> RunParameters {
 /// stands for.
 async fn try_out(master: &MasterClient, job: &Value, file: Option<&SourcedDefinition>) -> anyhow::Result<()> {
     let answer: Rejections =
-        match master.call(Method::POST, "/v1/plan/apply?name=run", Some(&json!([job]))).await {
-            // Masters before 0.4 have no store either, which the upload reports.
-            Err(error) if error.has_status(StatusCode::NOT_FOUND) => return Ok(()),
-            answer => answer?,
-        };
+        master.call(Method::POST, "/v1/plan/apply?name=run", Some(&json!([job]))).await?;
     let errors = answer.rejections.iter().flat_map(|rejected| &rejected.errors);
     let errors: Vec<String> =
         errors.map(|error| file.map_or_else(|| error.clone(), |file| file.place(error))).collect();
@@ -457,15 +438,11 @@ struct StartedRun {
 }
 
 /// Returns the definition that the run brings along; `None` if it is that of the saved job.
-fn definition_of_run(job: &Value, args: &RunArgs, input: RunInput) -> Option<Value> {
+fn definition_of_run(job: &Value, args: &RunArgs) -> Option<Value> {
     if args.job.is_some() {
         return None;
     }
     let mut definition = job.clone();
-    if input == RunInput::Withheld && has_shell(args) {
-        // As under `nohup`, the input is open for writing only.
-        definition["run"]["cmd"] = format!("exec 0>/dev/null; {}", text(job["run"]["cmd"].as_str())).into();
-    }
     // The job of a file is saved as it is written, but nobody reads the output of this run yet.
     if args.detach && args.file.is_some() && job["results"].is_null() {
         definition["results"] = json!({});
@@ -489,14 +466,17 @@ async fn start(
         (false, false) => "?attach=true",
         (false, true) => "",
     };
-    let definition = definition_of_run(job, args, input);
+    let definition = definition_of_run(job, args);
     let job = job_id(job)?;
     let mut path = format!("/v1/jobs/{job}/runs{query}");
     if args.job.is_some() {
         path += if query.is_empty() { "?own=true" } else { "&own=true" };
     }
-    let parameters = Some(json!(RunParameters { definition, ..parameters_of(args) }))
-        .filter(|parameters| *parameters != json!({}));
+    let mut parameters = RunParameters { definition, ..parameters_of(args) };
+    if input == RunInput::Withheld {
+        parameters.env.insert(spec::job::WITHHELD_INPUT_VARIABLE.to_owned(), "true".to_owned());
+    }
+    let parameters = Some(json!(parameters)).filter(|parameters| *parameters != json!({}));
     let mut request = pin!(master.call(Method::POST, &path, parameters.as_ref()));
     let signal = tokio::select! {
         answer = &mut request => return Ok(StartedRun { answer: answer?, signal: None }),

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use api::{RunDetails, RunTaskInfo, TaskPhase};
-use base::cold::{ColdCollect, ColdSort};
 use base::ids::RunId;
 use client::{BodyStream, MasterClient, StatusCode};
 use futures_util::StreamExt;
@@ -38,7 +37,7 @@ use crate::inside_tasks::logs::log_tasks::{
     LogQueue, LogTask, TASKS_MAX, is_removed, log_path, split_task_id, tasks_of_run, unended_tasks,
     unseen_tasks,
 };
-use crate::inside_tasks::logs::older_masters::{PrintedAmount, print_task};
+use crate::inside_tasks::logs::unrecorded::{PrintedAmount, print_task};
 use crate::inside_tasks::logs::{self, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
 use crate::inside_tasks::whole_output::{CUT_REASON, FetchedOutput};
 use crate::lookups::apps::is_missing;
@@ -71,7 +70,7 @@ const SAVED_PART_BYTES: usize = 1 << 20;
 pub(super) struct MustStop(pub(super) String);
 
 /// A run that has ended, and whose output was printed.
-pub struct FollowedRun {
+pub(crate) struct FollowedRun {
     /// The run, as the masters describe it.
     pub ended: RunDetails,
     /// Whether all output of the last attempts was delivered. If not, the reason was printed.
@@ -199,12 +198,12 @@ fn spool_path(task: &LogTask, after: u64, follow: bool) -> String {
 fn new_tasks(run: &RunDetails, known: &BTreeSet<String>) -> Vec<LogTask> {
     let mut tasks = commands_of(run);
     tasks.retain(|task| !known.contains(&task.id));
-    let listed: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).cold_collect();
+    let listed: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).collect();
     let is_new = |task: &LogTask| !known.contains(&task.id) && !listed.contains(&task.id);
     let earlier = |task: &LogTask| std::iter::successors(task.attempt_before(), LogTask::attempt_before);
     let unlisted: Vec<LogTask> = tasks.iter().flat_map(|task| earlier(task).take_while(is_new)).collect();
     tasks.extend(unlisted);
-    tasks.cold_sort_by_key(|task| split_task_id(&task.id).1);
+    tasks.sort_by_key(|task| split_task_id(&task.id).1);
     tasks
 }
 
@@ -412,7 +411,7 @@ impl RunPrinter<'_> {
         self.guard.borrow_mut().update(&run);
         let failed = tasks_of_run(&run).into_iter().filter(|task| is_auxiliary(task.container.as_deref()));
         tasks.extend(failed.filter(|task| self.with_failed_container.borrow_mut().insert(task.id.clone())));
-        tasks.cold_sort_by_key(|task| split_task_id(&task.id).1);
+        tasks.sort_by_key(|task| split_task_id(&task.id).1);
         self.queue.borrow_mut().waiting.extend(tasks.into_iter().map(|task| (task, None)));
         let has_run = |task: &&RunTaskInfo| {
             task.status() == TaskPhase::Running
@@ -520,13 +519,10 @@ impl RunPrinter<'_> {
 
     /// Prints the log of a task that has no spool. Fails if it may lack something.
     async fn print_log(&self, task: &LogTask) -> anyhow::Result<()> {
-        let args = crate::args::LogsArgs { follow: true, ..Default::default() };
-        let printed =
-            print_task(self.master, self.output, &args, task, task.instance.as_deref(), false).await?;
+        let printed = print_task(self.master, self.output, task).await?;
         ensure!(
             is_certainly_whole(printed, self.has_containers),
-            "it was read from the task's log, which may drop or change large or binary output. To get every byte, upgrade \
-             all masters and agents to 0.4 or later"
+            "it was read from the task's log, which may drop or change large or binary output"
         );
         Ok(())
     }

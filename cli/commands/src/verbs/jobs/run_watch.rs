@@ -21,7 +21,7 @@ const WAIT_SECONDS: u64 = 86_400;
 /// Least pause between two requests. Without a stream it grows with the run, up to five times.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub struct RunWatch<'a> {
+pub(crate) struct RunWatch<'a> {
     master: &'a MasterClient,
     pub id: &'a RunId,
     with_dependents: bool,
@@ -71,7 +71,7 @@ impl<'a> RunWatch<'a> {
     }
 
     /// Returns the run when it has ended.
-    pub async fn until_ended(mut self) -> anyhow::Result<RunDetails> {
+    pub(crate) async fn until_ended(mut self) -> anyhow::Result<RunDetails> {
         while !self.has_ended() {
             self.advance().await?;
         }

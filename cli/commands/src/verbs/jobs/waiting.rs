@@ -16,13 +16,13 @@ use crate::output::terminal;
 const STANDING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns why a run waits, and where it stands.
-pub fn wait_text(run: &QueuedRun, now: Timestamp) -> String {
+pub(crate) fn wait_text(run: &QueuedRun, now: Timestamp) -> String {
     with_standing(run.reason.as_deref().unwrap_or_default(), run.standing.as_ref(), now)
 }
 
 /// Decides what to tell a person who waits for a run, so that nothing is repeated.
 #[derive(Default)]
-pub struct WaitNotes {
+pub(crate) struct WaitNotes {
     /// Whether the job has what the options of `clusterctl run` say, and not a file.
     is_command: bool,
     reason: String,
@@ -61,7 +61,11 @@ impl WaitNotes {
 
 /// Names the options of a command that waits since no agent has as much left as it asks for.
 fn room_hint(is_command: bool, run: &QueuedRun) -> &'static str {
-    if is_command && run.asks_too_much() { "; `--cpus` and `--mem` let it ask for less" } else { "" }
+    if is_command && run.lacks_resources == Some(true) {
+        "; `--cpus` and `--mem` let it ask for less"
+    } else {
+        ""
+    }
 }
 
 /// Waits until a task of a run has started, and prints why none has yet: no agent takes it, or its image is pulled.
@@ -97,7 +101,6 @@ mod tests {
     #[test]
     fn a_command_that_finds_no_room_is_told_how_to_ask_for_less() {
         let reason = "not enough cpus on the only agent (n1: needs 1.0 cpus, 0.84 free)";
-        assert!(room_hint(true, &typed!({"reason": reason})).contains("--cpus"));
         assert!(
             room_hint(true, &typed!({"reason": "other words", "lacksResources": true})).contains("--cpus")
         );

@@ -25,8 +25,8 @@ pub(super) enum WaitingInput {
     Own,
     /// The caller may go on reading it.
     Shared,
-    /// A pipe to this program alone is open, and has no data yet.
-    Expected,
+    /// A pipe is open, and has no data yet.
+    Silent,
 }
 
 impl WaitingInput {
@@ -45,7 +45,7 @@ impl WaitingInput {
                     wait_for_input(Some(patience));
                 }
                 match rustix::io::ioctl_fionread(stdin()) {
-                    Ok(0) if !is_shared && !is_at_end() => Self::Expected,
+                    Ok(0) if !is_at_end() => Self::Silent,
                     Ok(0) | Err(_) => Self::None,
                     Ok(_) if is_shared => Self::Shared,
                     Ok(_) => Self::Own,

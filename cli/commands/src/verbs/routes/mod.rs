@@ -2,7 +2,6 @@
 
 pub mod pages;
 
-use anyhow::Context;
 use api::{AcmeChange, AcmeInfo, IngressSettingsInfo, LocalAuthorityInfo, RouteList};
 use base::time::Timestamp;
 use client::{MasterClient, Method};
@@ -15,7 +14,6 @@ use crate::lookups::routes::{NO_INGRESS, route_lines, routes_path};
 use crate::output::listing::{Listing, read_known, show};
 use crate::output::table::{table, text};
 
-const TOO_OLD: &str = "these masters have no load balancer; upgrade them to 0.4 or later";
 const ACME_PATH: &str = "/v1/acme";
 
 /// Runs `routes`.
@@ -26,7 +24,7 @@ pub async fn run(master: &MasterClient, output: Output, args: RoutesArgs) -> any
     }
     let path = routes_path(args.app.as_deref().unwrap_or("/"));
     let read = async || {
-        let answer = master.get_optional(&path).await?.context(TOO_OLD)?;
+        let answer = master.get(&path).await?;
         Listing::of(output, answer, |list: RouteList| match master.is_reading_copies() {
             // Only a leader knows the ingresses.
             true => route_lines(&list.routes, master.now()),
@@ -47,7 +45,7 @@ fn list_lines(list: &RouteList, now: Timestamp) -> Vec<String> {
 }
 
 /// Names the apps and groups that have pages, which outlast their routes.
-pub fn page_lines(list: &RouteList) -> Vec<String> {
+pub(crate) fn page_lines(list: &RouteList) -> Vec<String> {
     let kinds = [("under maintenance", &list.maintenance), ("with their own error page", &list.error_pages)];
     kinds
         .iter()
@@ -59,10 +57,7 @@ pub fn page_lines(list: &RouteList) -> Vec<String> {
 /// Runs a verb below `ingress`.
 pub async fn ingress(master: &MasterClient, output: Output, verb: IngressVerb) -> anyhow::Result<()> {
     let path = "/v1/ingress?embed=hookJob";
-    let mut settings: Value = master
-        .get_optional(path)
-        .await?
-        .context("these masters have no such settings; upgrade them to 0.5 or later")?;
+    let mut settings: Value = master.get(path).await?;
     if let IngressVerb::Set { trusted_proxies, proxy_protocol, public_addresses, api_host, hook_job } = verb {
         // Providers publish their networks one to a line.
         let words = |list: Vec<String>| list.join(" ").split_whitespace().map(str::to_owned).collect();
@@ -91,7 +86,7 @@ pub async fn ingress(master: &MasterClient, output: Output, verb: IngressVerb) -
 
 /// Runs a verb below `acme`.
 pub async fn acme(master: &MasterClient, output: Output, verb: AcmeVerb) -> anyhow::Result<()> {
-    let before: Value = master.get_optional(ACME_PATH).await?.context(TOO_OLD)?;
+    let before: Value = master.get(ACME_PATH).await?;
     let settings = match verb {
         AcmeVerb::Show => before,
         AcmeVerb::Enable { email, directory, directory_ca, dns_job, dns_zone, eab_key_id, eab_key_file } => {

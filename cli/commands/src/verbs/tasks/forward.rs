@@ -17,7 +17,6 @@ use tokio_tungstenite::tungstenite::Message;
 
 use crate::host::local_port;
 use crate::inside_tasks::exec::{PING_INTERVAL, next_message, running_tasks};
-use crate::lookups::cluster::require_0_5;
 use crate::lookups::ids::find_logged;
 use crate::output::terminal;
 
@@ -34,7 +33,6 @@ pub async fn run(master: &MasterClient, id: &str, ports: &[(u16, u16)]) -> anyho
     running_tasks(master, id, None).await?;
     let listed = master.get::<TaskList>(&format!("{}/tasks", app_path(id))).await;
     let has_primary = listed.is_ok_and(|list| list.tasks.iter().any(|task| task.primary.is_some()));
-    require_0_5(master, "port forwarding").await?;
     let caller: CallerInfo = master.get("/v1/whoami").await?;
     ensure!(
         caller.role() != CallerRole::View,

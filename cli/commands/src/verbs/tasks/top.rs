@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::io::{self, IsTerminal};
 
 use api::{AgentDetails, AgentList, AgentTask, OneAgent, UsageInfo};
-use base::cold::ColdSort;
 use client::MasterClient;
 
 use crate::args::Output;
@@ -36,7 +35,7 @@ pub async fn run(master: &MasterClient, output: Output) -> anyhow::Result<()> {
 /// Returns all agents, the busiest first, and the busiest ones with their tasks.
 async fn busiest_agents(master: &MasterClient) -> anyhow::Result<Vec<AgentDetails>> {
     let AgentList { mut agents } = master.get("/v2/agents").await?;
-    agents.cold_sort_by_key(|agent| Reverse(usage(agent.used)));
+    agents.sort_by_key(|agent| Reverse(usage(agent.used)));
     for agent in agents.iter_mut().take(AGENTS_COMPARED) {
         let path = format!("/v2/agents/{}?embed=tasks", agent.id);
         // An agent that was removed meanwhile has none.
@@ -69,7 +68,7 @@ fn lines(agents: &[AgentDetails]) -> Vec<String> {
     for agent in agents {
         tasks.extend(agent.tasks.iter().flatten().map(|task| (agent, task)));
     }
-    tasks.cold_sort_by_key(|(_, task)| Reverse(usage(task.used)));
+    tasks.sort_by_key(|(_, task)| Reverse(usage(task.used)));
     let mut rows = table(&["TASK", "APP", "HOST", "CPUS", "OF", "MEM", "OF"]);
     for (agent, task) in tasks.into_iter().take(TASKS_SHOWN) {
         rows.add_row([

@@ -60,20 +60,20 @@ fn kind_of(folder: &KeptFolder, path: &Path) -> Option<Database> {
 }
 
 /// Returns the paths that the logs of a SQLite database at `path` would have.
-pub fn logs_of(path: &OsStr) -> Vec<OsString> {
+pub(crate) fn logs_of(path: &OsStr) -> Vec<OsString> {
     let name_bytes = Path::new(path).file_name().map_or(0, OsStr::len);
     let endings = LOG_ENDINGS.iter().filter(|ending| name_bytes + ending.len() <= NAME_BYTES_MAX);
     endings.map(|ending| OsString::from_iter([path, OsStr::new(ending)])).collect()
 }
 
 /// Returns the path of the database, if `path` is named like one of its logs.
-pub fn database_of_log(path: &OsStr) -> Option<OsString> {
+pub(crate) fn database_of_log(path: &OsStr) -> Option<OsString> {
     let database = LOG_ENDINGS.iter().find_map(|ending| path.as_bytes().strip_suffix(ending.as_bytes()))?;
     Some(OsStr::from_bytes(database).to_owned())
 }
 
 /// Whether a log with this content may have writes that its database lacks.
-pub fn holds_writes(log: &OsStr, content: Fingerprint) -> bool {
+pub(crate) fn holds_writes(log: &OsStr, content: Fingerprint) -> bool {
     let is_empty = content == Fingerprint::Absent || content == Fingerprint::File(short_hash(b""));
     !is_empty && !log.as_bytes().ends_with(INDEX_ENDING.as_bytes())
 }

@@ -52,7 +52,7 @@ fn parse_mounts(json: &str) -> Vec<ContainerMount> {
 }
 
 /// Returns an error if a running container can write to `what`.
-pub async fn writer_of(what: &str, is_of_it: impl Fn(&ContainerMount) -> bool) -> Option<String> {
+pub(crate) async fn writer_of(what: &str, is_of_it: impl Fn(&ContainerMount) -> bool) -> Option<String> {
     let running = docker(&["ps", "--quiet"], Stdio::null()).await.ok().filter(|ids| !ids.is_empty())?;
     let args =
         Vec::from_iter(["inspect", "--format={{.Name}} {{json .Mounts}}"].into_iter().chain(running.lines()));
@@ -68,7 +68,7 @@ pub async fn writer_of(what: &str, is_of_it: impl Fn(&ContainerMount) -> bool) -
 }
 
 /// A container that mounts the data and never starts. Its image is empty, so no registry is needed.
-pub struct DockerData {
+pub(crate) struct DockerData {
     image: String,
     container: String,
     top: String,

@@ -13,18 +13,18 @@ use std::time::UNIX_EPOCH;
 use anyhow::{Context, ensure};
 use api::VolumeInfo;
 use base::limits::MANIFEST_BYTES_MAX;
-use blobs::edits::{self, EditList, FileAccess, Fingerprint, short_hash};
+use blobs::edits::{self, EditList, FileAccess, FileEdit, Fingerprint, short_hash};
 use client::{MasterClient, Method};
 use compose::Project;
 use compose::translate::definition::SharedMount;
 use compose::translate::{KeptFolder, LocalPath, Translation};
+use system::shell::quote;
 use transfer::TransferBody;
 
 use super::databases;
 use super::docker::{self, DockerData};
 use super::merge::{Checkout, GitStatus, LocalFile, Merge, Side, SyncRecord};
 use crate::args::DataArgs;
-use crate::host::shell::quote;
 use crate::lookups::cluster::path_of;
 
 /// File times are coarse, so a file that has changed this recently may change again without getting another time.
@@ -32,7 +32,7 @@ const SETTLE_SECONDS: i64 = 2;
 const FILES_SHOWN_MAX: usize = 5;
 
 /// What `up` does about one folder.
-pub struct FolderUpdate {
+pub(crate) struct FolderUpdate {
     name: String,
     folder: KeptFolder,
     volume: Option<VolumeInfo>,
@@ -61,7 +61,7 @@ impl FolderUpdate {
         name: &str,
         folder: &KeptFolder,
         volume: Option<&VolumeInfo>,
-        seed: Option<&str>,
+        seed: Option<base::ids::TreeId>,
         args: &DataArgs,
     ) -> anyhow::Result<Self> {
         let stored = match volume {
@@ -84,10 +84,8 @@ impl FolderUpdate {
             return Ok(update);
         }
         update.read(project)?;
-        let is_seed = |seed| {
-            blobs::scan(&folder.path, blobs::ScanMode::Plain)
-                .is_ok_and(|scan| scan.tree.id().to_string() == seed)
-        };
+        let is_seed =
+            |seed| blobs::scan(&folder.path, blobs::ScanMode::Plain).is_ok_and(|scan| scan.tree.id() == seed);
         let Some(volume) = volume.filter(|_| !(update.stored.is_empty() && seed.is_some_and(is_seed))) else {
             update.record = SyncRecord::of_copy(&update.local);
             // Docker reads them for the first copy.
@@ -287,7 +285,7 @@ impl FolderUpdate {
     }
 
     /// Says which local edits the cluster does not get.
-    pub fn note_unsent(&self, args: &DataArgs) {
+    pub(crate) fn note_unsent(&self, args: &DataArgs) {
         let mut unsent = self.record.unsent(&self.local);
         unsent.retain(|path| {
             choice(args, &self.folder.path.join(path)).is_none() && databases::database_of_log(path).is_none()
@@ -311,12 +309,21 @@ impl FolderUpdate {
         }
     }
 
-    /// Returns the name of the volume, if the edits replace something that a task has written.
-    pub fn overwritten_volume(&self) -> Option<&str> {
-        self.merge.replaces_writes.then_some(&self.name)
+    /// Whether the edits replace something that a task has written to the volume of a mount.
+    pub(crate) fn replaces_writes_in(&self, mount: &SharedMount) -> bool {
+        mount.name == self.name && self.merge.replaces_writes
     }
 
-    pub fn revision_of(&self, mount: &SharedMount) -> u64 {
+    /// Whether the edits replace or delete any file of a mount.
+    pub(crate) fn replaces_files_in(&self, mount: &SharedMount) -> bool {
+        let part = mount.sub_path.as_deref().unwrap_or(Path::new(""));
+        let replaces = |edit: &FileEdit| {
+            Path::new(&edit.path).starts_with(part) && matches!(edit.content, Some((Fingerprint::File(_), _)))
+        };
+        mount.name == self.name && self.merge.edits.iter().any(replaces)
+    }
+
+    pub(crate) fn revision_of(&self, mount: &SharedMount) -> u64 {
         let part = mount.sub_path.as_deref().unwrap_or(Path::new(""));
         if mount.name == self.name { self.record.revision_of(part) } else { 0 }
     }

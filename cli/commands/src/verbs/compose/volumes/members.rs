@@ -3,16 +3,15 @@
 use std::collections::BTreeSet;
 
 use api::VolumeCopyList;
-use base::cold::ColdCollect;
 use client::MasterClient;
 use compose::translate::Translation;
 
-use super::super::deployed::{DeployedProject, id_of};
+use super::super::deployed::DeployedProject;
 use super::super::local;
 use crate::args::DataArgs;
 
 /// Fails if a service would become members, or cease to be, or if new members would miss data that exists.
-pub async fn check_members(
+pub(crate) async fn check_members(
     master: &MasterClient,
     deployed: &DeployedProject,
     translation: &Translation,
@@ -20,14 +19,12 @@ pub async fn check_members(
 ) -> anyhow::Result<()> {
     let mut errors = Vec::new();
     for (service, app) in &translation.apps {
-        let own = app.member_volumes().map(String::as_str).cold_collect::<BTreeSet<_>>();
-        let problem = match deployed.services.iter().find(|before| id_of(before) == app.id) {
-            Some(before) if before["members"] == true => {
-                let mounts = before["container"]["volumes"].as_array().into_iter().flatten();
-                let kept = mounts
-                    .filter(|mount| mount["persistent"].is_object())
-                    .filter_map(|mount| mount["containerPath"].as_str());
-                (kept.cold_collect::<BTreeSet<_>>() != own).then(|| {
+        let own = app.member_volumes().map(String::as_str).collect::<BTreeSet<_>>();
+        let problem = match deployed.definition(&app.id) {
+            Some(before) if before.members => {
+                let volumes = before.mounts().iter().filter(|mount| mount.is_persistent());
+                let kept = volumes.map(|mount| mount.container_path.as_str());
+                (kept.collect::<BTreeSet<_>>() != own).then(|| {
                     "its members have data, but this file lacks x-members or names other volumes. Is it out of date? To change those, \
                      add a service of another name, and load a dump there".to_owned()
                 })

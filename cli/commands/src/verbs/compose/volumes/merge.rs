@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use base::cold::ColdCollect;
 use blobs::edits::{FileAccess, FileEdit, Fingerprint};
 use serde::{Deserialize, Serialize};
 
@@ -59,7 +58,7 @@ pub struct Checkout {
 
 /// What a volume remembers of earlier runs of `up`. It is stored, so its fields keep their order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct SyncRecord {
+pub(crate) struct SyncRecord {
     /// The latest one is last.
     checkouts: Vec<u64>,
     files: BTreeMap<OsString, FileHistory>,
@@ -132,7 +131,7 @@ impl Checkout {
 
 impl SyncRecord {
     /// Returns the record of a volume that was filled from a checkout.
-    pub fn of_copy(local: &Checkout) -> Self {
+    pub(crate) fn of_copy(local: &Checkout) -> Self {
         let history = |file: &LocalFile| FileHistory {
             sent: file.content,
             committed_at: local.committed_at,
@@ -151,7 +150,7 @@ impl SyncRecord {
     }
 
     /// Returns a number that grows with each edit below a path.
-    pub fn revision_of(&self, part: &Path) -> u64 {
+    pub(crate) fn revision_of(&self, part: &Path) -> u64 {
         let below = self.files.iter().filter(|(path, _)| Path::new(path).starts_with(part));
         below.map(|(_, history)| u64::from(history.revision)).sum()
     }
@@ -177,7 +176,7 @@ impl SyncRecord {
             content != seen.map_or(history.sent, |seen| seen.content)
                 && (content != Fingerprint::Absent || may_delete)
         };
-        let paths: BTreeSet<&OsString> = self.files.keys().chain(local.files.keys()).cold_collect();
+        let paths: BTreeSet<&OsString> = self.files.keys().chain(local.files.keys()).collect();
         paths.into_iter().filter(is_edited).filter(|path| local.has_read(path)).cloned().collect()
     }
 
@@ -210,7 +209,7 @@ impl SyncRecord {
     }
 
     /// Returns the paths of the logs that the cluster may have for a SQLite database, or for a deleted file, which may have been one.
-    pub fn logs_of(&self, local: &Checkout, path: &OsString) -> Vec<OsString> {
+    pub(crate) fn logs_of(&self, local: &Checkout, path: &OsString) -> Vec<OsString> {
         let logs = databases::logs_of(path).into_iter();
         logs.filter(|log| self.database_of_log(local, log).is_some()).collect()
     }

@@ -16,7 +16,7 @@ use crate::output::terminal;
 const CLOCK_SECONDS: u64 = 2;
 
 /// Fetches the files that have changed `since` its start. A folder that a service mounts has production's data, which stays there.
-pub async fn fetch_output(
+pub(crate) async fn fetch_output(
     master: &MasterClient,
     group: &str,
     translation: &Translation,

@@ -10,14 +10,15 @@ use blobs::{ScanMode, TreeEntryKind};
 use client::MasterClient;
 use compose::translate::Translation;
 use fs_tree::ConfinedDir;
+use system::shell::quote;
 
 use super::folder::choice;
 use super::merge::Side;
 use crate::args::DataArgs;
-use crate::host::shell::quote;
 use crate::inside_tasks::copy::unpack;
 use crate::inside_tasks::logs::log_tasks::LogTask;
-use crate::verbs::compose::deployed::{DeployedProject, id_of, service_of};
+use crate::verbs::compose::deployed::DeployedProject;
+use crate::verbs::compose::outline::Service;
 
 /// Returns an error for each copy with writes that the local files lack.
 pub async fn unsaved(
@@ -27,10 +28,10 @@ pub async fn unsaved(
     args: &DataArgs,
 ) -> anyhow::Result<Vec<String>> {
     let mut errors = Vec::new();
-    for before in &deployed.services {
-        let Some(app) = translation.apps.get(service_of(before)) else { continue };
-        for copy in before["files"].as_array().into_iter().flatten().filter(|copy| copy["readOnly"] != true) {
-            let target = copy["target"].as_str().unwrap_or_default();
+    for before in deployed.definitions() {
+        let Some(app) = translation.apps.get(before.name()) else { continue };
+        for copy in before.files.iter().filter(|copy| !copy.read_only) {
+            let target = copy.target.as_str();
             let folder = app.shared_volumes.iter().find(|mount| mount.target == target).and_then(|mount| {
                 let folder = translation.storage.folders.get(&mount.name)?;
                 Some((
@@ -47,16 +48,16 @@ pub async fn unsaved(
                     format!("`--keep-local {}` continues with the local files", local.display()),
                 ),
                 // Its agent sets such a copy aside, but not for a task that 0.4 has started.
-                None if before["keepChangedFiles"] == true => continue,
+                None if before.keep_changed_files => continue,
                 None => (
                     target,
                     target.to_owned(),
                     "LOCAL-PATH".to_owned(),
-                    format!("`clusterctl compose down {}` discards it", service_of(before)),
+                    format!("`clusterctl compose down {}` discards it", before.name()),
                 ),
             };
             let next = app.files.iter().filter(|files| files.target == target).filter_map(|files| files.tree);
-            let uploads: Vec<TreeId> = next.chain(serde_json::from_value(copy["tree"].clone())).collect();
+            let uploads: Vec<TreeId> = next.chain([copy.tree]).collect();
             let TaskList { tasks } = master.get(&format!("/v2/apps{}/tasks", app.id)).await?;
             for task in tasks.into_iter().filter(|task| task.state() == TaskPhase::Running) {
                 let url = LogTask::new(task.id.clone(), None).files_path(target);
@@ -73,7 +74,7 @@ pub async fn unsaved(
 }
 
 /// Fails if one of the `replaced` apps has written to its copy of a single file, since its next task would go on without that.
-pub async fn refuse_changed_files(
+pub(crate) async fn refuse_changed_files(
     master: &MasterClient,
     deployed: &DeployedProject,
     translation: &Translation,
@@ -82,21 +83,16 @@ pub async fn refuse_changed_files(
 ) -> anyhow::Result<()> {
     let mut errors = Vec::new();
     for ((service, target), local) in &translation.storage.copied_files {
-        let before =
-            deployed.services.iter().find(|app| service_of(app) == service && replaced.contains(&id_of(app)));
+        let is_replaced =
+            |app: &&Service| app.definition.name() == service && replaced.contains(&&*app.definition.id);
+        let before = deployed.services.iter().find(is_replaced);
         let Some(before) = before.filter(|_| choice(args, local) != Some(Side::Local)) else { continue };
-        let copy = before["files"].as_array().into_iter().flatten().find(|copy| copy["target"] == *target);
-        let Some(upload) = copy.and_then(|copy| serde_json::from_value(copy["tree"].clone()).ok()) else {
-            continue;
-        };
-        let tasks = before["tasks"].as_array().into_iter().flatten();
-        for task in tasks
-            .filter(|task| {
-                task["state"].as_str().map(TaskPhase::of) == Some(TaskPhase::Running)
-                    && task["agentSilentSeconds"].is_null()
-            })
-            .map(id_of)
-        {
+        let copy = before.definition.files.iter().find(|copy| copy.target == *target);
+        let Some(upload) = copy.map(|copy| copy.tree) else { continue };
+        let tasks = before.tasks.iter().flatten();
+        let readable =
+            tasks.filter(|task| task.state() == TaskPhase::Running && task.agent_silent_seconds.is_none());
+        for task in readable.map(|task| &task.id) {
             let url = LogTask::new(task.to_owned(), None).files_path(target);
             // A copy that cannot be read is still set aside, and must not keep a fix from being deployed.
             if !is_saved(master, &url, &[upload], Some(local)).await.unwrap_or(true) {

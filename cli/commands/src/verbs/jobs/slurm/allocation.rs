@@ -14,12 +14,12 @@ use slurm::launch::JOB_DIRECTORY;
 use slurm::options::SubmitOptions;
 use slurm::rows::{RowFilter, SlurmState, rows_of};
 use spec::wire::exec::ExecOptions;
+use system::shell::quote;
 
 use super::in_job::{PROGRAM_LINK, VARIABLES_FILE};
 use super::lookups::{Ended, list, require_own};
 use super::submit::{Submitted, Submitter, cancel, exit_code};
 use crate::host::ended_by_signal::StopSignals;
-use crate::host::shell::quote;
 use crate::inside_tasks::exec::{Session, Streams};
 use crate::output::terminal;
 use crate::verbs::jobs::interactive::{HOLDER, attend_task, with_place};

@@ -21,22 +21,22 @@ use slurm::submission::NO_REQUEUE;
 use slurm::values::{SlurmId, WarningSignal};
 use spec::job::NoticeSignal;
 use spec::wire::KillTask;
+use system::shell::quote;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::nodes::{Allocation, NOT_STARTED};
 use crate::args::slurm::SLURM_COMMANDS;
-use crate::host::shell::quote;
 use crate::verbs::jobs::passed_input::{self, INPUT_VARIABLE};
 
 const DIRECTORY_VARIABLE: &str = "GANTRY_SLURM_DIR";
 /// Exists once the job has asked to be requeued. The other files with numbers as names are the process ids of steps.
 const REQUEUE_FILE: &str = "requeue";
 /// Has the variables of the script, once the machines have met.
-pub const VARIABLES_FILE: &str = "variables";
+pub(crate) const VARIABLES_FILE: &str = "variables";
 /// A link to this program.
-pub const PROGRAM_LINK: &str = ".program";
+pub(crate) const PROGRAM_LINK: &str = ".program";
 /// Has a file `SIGNAL.TARGET` for each request of `scancel --signal`.
-pub const SIGNALS_DIRECTORY: &str = "signals";
+pub(crate) const SIGNALS_DIRECTORY: &str = "signals";
 /// Time from a request to requeue to SIGTERM. The caller of `scontrol` must see it succeed.
 const END_DELAY: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -174,14 +174,14 @@ fn read_variables(directory: &Path) -> anyhow::Result<Variables> {
 }
 
 /// Returns the words with which a child runs a command through [`become_task`]. Its id is not known before it exists.
-pub fn as_task(words: &[String]) -> anyhow::Result<Vec<String>> {
+pub(crate) fn as_task(words: &[String]) -> anyhow::Result<Vec<String>> {
     let program = std::env::current_exe()?.display().to_string();
     let own = [&program, "slurm", "become", "--"].map(str::to_owned);
     Ok([&own, words].concat())
 }
 
 /// Replaces this process with a command. If it `enters`, it was started beside the script, and takes over its environment.
-pub fn become_task(words: &[String], enters: bool) -> anyhow::Result<ExitCode> {
+pub(crate) fn become_task(words: &[String], enters: bool) -> anyhow::Result<ExitCode> {
     let mut command = Command::new(&words[0]);
     if enters {
         let sandbox = std::env::var_os("MESOS_SANDBOX").context("this is not the task of a Slurm job")?;
@@ -200,7 +200,11 @@ pub fn enter(directory: &str) -> anyhow::Result<()> {
 }
 
 /// Opens an output file of the process with these variables.
-pub fn open_output(pattern: &str, variables: &Variables, appends: Option<bool>) -> anyhow::Result<File> {
+pub(crate) fn open_output(
+    pattern: &str,
+    variables: &Variables,
+    appends: Option<bool>,
+) -> anyhow::Result<File> {
     let inherited = variables.get("SLURM_OPEN_MODE").map(|mode| mode == "a");
     let appends = appends.or(inherited).unwrap_or(variables.contains_key("SLURM_RESTART_COUNT"));
     let name = file_name(pattern, variables)?;
@@ -236,7 +240,7 @@ pub fn command(
 }
 
 /// Returns the exit code as a shell has it.
-pub fn code_of(status: std::process::ExitStatus) -> u8 {
+pub(crate) fn code_of(status: std::process::ExitStatus) -> u8 {
     status.code().or(status.signal().map(|signal| 128 + signal)).map_or(1, |code| code as u8)
 }
 

@@ -1,6 +1,5 @@
 //! What Slurm's commands ask a master: the site, the caller, and runs.
 
-use anyhow::Context;
 use api::{AgentList, CallerInfo, CallerRole, Policies, RunSummary};
 use base::time::Timestamp;
 use client::{ClientError, MasterClient};
@@ -79,7 +78,6 @@ pub(super) async fn list(
         filter.user.push(user_name(&master.get("/v1/whoami").await?));
     }
 
-    // Masters of 0.6 know only `ended` and `numbers`.
     let mut path = format!("/v1/runs?waits=true&ended={}", ended != Ended::Named || !filter.jobs.is_empty());
     if (1..=IDS_IN_QUERY_MAX).contains(&filter.jobs.len()) {
         path += &format!(
@@ -93,8 +91,7 @@ pub(super) async fn list(
     if let Ended::Since(time) = ended {
         path += &format!("&since={time}");
     }
-    let mut runs: Vec<RunSummary> =
-        master.get_optional(&path).await?.context("Slurm's commands need masters of 0.5 or later")?;
+    let mut runs: Vec<RunSummary> = master.get(&path).await?;
     runs.retain(|summary| summary.run.number.is_some());
     runs.iter_mut().for_each(slurm::recorded::unpack);
     Ok(runs)

@@ -9,7 +9,6 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use base::cold::ColdSort;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select_all};
 use futures_util::{FutureExt, SinkExt, StreamExt, stream};
@@ -35,12 +34,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A daemon that a task has left behind may keep its output open.
 const LAST_OUTPUT_MAX: Duration = Duration::from_secs(1);
 /// Slurm's exit code for a program that cannot be started.
-pub const NOT_STARTED: u8 = 2;
+pub(crate) const NOT_STARTED: u8 = 2;
 
 /// The first byte of a message about a task. A part of the input is answered with an empty one, so that no signal queues up behind it.
 pub const INPUT: u8 = 0;
 pub const OUTPUT: u8 = 1;
-pub const ERRORS: u8 = 2;
+pub(crate) const ERRORS: u8 = 2;
 pub const SIGNAL: u8 = 3;
 pub const EXIT: u8 = 4;
 
@@ -84,7 +83,7 @@ fn admitted(listener: TcpListener, secret: &str) -> stream::BoxStream<'static, L
 
 /// The machines of a job in Slurm's order, as one of them knows them.
 #[derive(Serialize, Deserialize)]
-pub struct Allocation {
+pub(crate) struct Allocation {
     pub nodes: Vec<JobNode>,
     pub own: usize,
     secret: String,
@@ -189,7 +188,7 @@ async fn gather(
     for link in &mut links {
         ranked.push(receive(link).await?);
     }
-    ranked.cold_sort_by(|a, b| (sort_key(&a.1.name), &a.0).cmp(&(sort_key(&b.1.name), &b.0)));
+    ranked.sort_by(|a, b| (sort_key(&a.1.name), &a.0).cmp(&(sort_key(&b.1.name), &b.0)));
     let mut nodes = Vec::from_iter(ranked.into_iter().map(|(_, node)| node));
     // Scripts connect to the names in the list, and those of agents need not be in DNS.
     let other = nodes.iter().find(|node| node.address.is_some_and(|address| address.ip() != hub.ip()));

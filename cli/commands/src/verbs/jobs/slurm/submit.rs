@@ -19,7 +19,6 @@ use uuid::Uuid;
 use super::in_job;
 use super::lookups::{Ended, list, resending, site, user_name};
 use crate::host::text_file;
-use crate::lookups::cluster::{require_0_5, require_0_6};
 use crate::lookups::jobs::{ended_runs, run_path};
 use crate::output::terminal;
 use crate::verbs::jobs::passed_input::INPUT_VARIABLE;
@@ -104,7 +103,6 @@ impl<'a> Submitter<'a> {
         let mut variables = in_job::variables();
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         variables.insert("SLURM_SUBMIT_HOST".to_owned(), host);
-        require_0_5(master, "Slurm's commands").await?;
         let origin = SubmitOrigin {
             user: user_name(&caller),
             group: caller.group,
@@ -140,9 +138,7 @@ impl<'a> Submitter<'a> {
     ) -> anyhow::Result<(JobId, RunParameters)> {
         let (master, mut notes) = (self.master, Vec::new());
         let mut job = self.job(options, script, &mut notes)?;
-        if options.dependency.is_some() || !job.roles.is_empty() {
-            require_0_6(master, "--dependency and several machines").await?;
-        }
+
         let parameters = match &options.dependency {
             Some(text) => slurm::dependency::parameters(text, &job, &self.runs_for_dependency(text).await?)?,
             None => RunParameters::default(),
