@@ -342,7 +342,7 @@ impl BackupHistory {
             self.cluster.run(Command::ForgetAgent { id });
         }
         let agent =
-            self.cluster.state.agents.values().position(|agent| agent.can_back_up()).unwrap_or_default();
+            self.cluster.state.agents.values().position(|agent| agent.can_hold_trees()).unwrap_or_default();
         for task in self.cluster.place("/db", agent, &[self.rng.u16(31_000..31_005)]) {
             self.cluster.report_state(&task, TaskState::Running);
         }

@@ -112,14 +112,12 @@ impl SimCluster {
     }
 
     fn with_plan(seed: u64, plan: SimPlan, mut bus: EventBus) -> Self {
-        let first_version = |seed, id| {
-            if plan.clients > 0 { first_version(seed, id) } else { state::MasterInfo::own_version() }
-        };
+        let version = if plan.clients > 0 { first_version(seed) } else { state::MasterInfo::own_version() };
         let voters: Vec<u64> = (1..=plan.masters).collect();
-        let versions = voters.iter().map(|id| (*id, first_version(seed, *id))).collect();
+        let versions = voters.iter().map(|id| (*id, version.clone())).collect();
         let master = |id: &u64| {
             let mut master = SimMaster::new(*id, *id, new_disk(&versions), seed);
-            master.version = first_version(seed, *id);
+            master.version = version.clone();
             (*id, master)
         };
         let client = |number| SimClient::new(number, voters.clone(), &mut bus.rng);

@@ -27,6 +27,7 @@ pub mod nemesis;
 pub mod network;
 pub mod queue;
 mod race_histories;
+mod release_histories;
 mod removal_histories;
 mod replay;
 mod requeue_histories;
@@ -128,6 +129,7 @@ fn run_histories(seed: u64) -> Result<(), (&'static str, String)> {
     checkpoint_histories::run(seed).map_err(of("I63"))?;
     store_histories::run(seed).map_err(of("I53"))?;
     requeue_histories::run(seed).map_err(of("I65"))?;
+    release_histories::run(seed)?;
     usage_histories::run(seed).map_err(of("I64"))
 }
 

@@ -1,11 +1,11 @@
 //! Runs simulated clusters from the command line; `cargo xtask sim` builds and calls it.
 
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use parking_lot::Mutex;
 use simulation::{InvariantFailure, RunReport, SimStats};
 
 /// Simulated masters allocate as much as real ones.
@@ -134,7 +134,7 @@ fn run_many(options: &SimOptions) -> ExitCode {
         }
         progress(&shared, seeds);
     });
-    let (seeds, stats) = shared.sums.into_inner().unwrap_or_default();
+    let (seeds, stats) = shared.sums.into_inner();
     let seconds = begin.elapsed().as_secs_f64();
     println!("{stats}");
     println!(
@@ -143,7 +143,7 @@ fn run_many(options: &SimOptions) -> ExitCode {
         options.jobs,
         stats.virtual_millis as f64 / 1000.0 / seconds
     );
-    match shared.failure.into_inner().unwrap_or_default() {
+    match shared.failure.into_inner() {
         None => ExitCode::SUCCESS,
         Some((seed, failure)) => {
             print_failure(seed, &failure);
@@ -161,14 +161,11 @@ fn run_worker(shared: &SharedProgress, end: u64, run: fn(u64) -> RunReport) {
         let report = run(seed);
         if let Some(failure) = report.failure {
             shared.stop.store(true, Ordering::Relaxed);
-            if let Ok(mut first) = shared.failure.lock() {
-                first.get_or_insert((seed, failure));
-            }
+            shared.failure.lock().get_or_insert((seed, failure));
         }
-        if let Ok(mut sums) = shared.sums.lock() {
-            sums.0 += 1;
-            sums.1 += &report.stats;
-        }
+        let mut sums = shared.sums.lock();
+        sums.0 += 1;
+        sums.1 += &report.stats;
     }
 }
 
@@ -176,7 +173,7 @@ fn run_worker(shared: &SharedProgress, end: u64, run: fn(u64) -> RunReport) {
 fn progress(shared: &SharedProgress, seeds: u64) {
     let mut last_print = Instant::now();
     loop {
-        let done = shared.sums.lock().map_or(0, |sums| sums.0);
+        let done = shared.sums.lock().0;
         if done >= seeds || shared.stop.load(Ordering::Relaxed) {
             return;
         }

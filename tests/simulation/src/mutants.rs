@@ -68,6 +68,8 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::HideRevert), 400),
     (SimMutant::Master(MasterMutant::TrustDeploymentEnd), 10),
     (SimMutant::Master(MasterMutant::BlameFirstApp), 60),
+    (SimMutant::Master(MasterMutant::IgnoreVisitors), 60),
+    (SimMutant::Master(MasterMutant::ReturnToFailed), 40),
     (SimMutant::Master(MasterMutant::RehearseLive), 5),
     (SimMutant::Master(MasterMutant::ExpireLastCopy), 30),
     (SimMutant::Master(MasterMutant::ForgetStrayWriter), 60),
@@ -115,6 +117,7 @@ pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::Master(MasterMutant::SkipDifference), 5),
     (SimMutant::Master(MasterMutant::StaleRows), 30),
     (SimMutant::Master(MasterMutant::StaleMaintenance), 30),
+    (SimMutant::Master(MasterMutant::StaleOpenings), 30),
     (SimMutant::Master(MasterMutant::SharedApiHost), 30),
     (SimMutant::Master(MasterMutant::ForgetTraefik), 30),
     (SimMutant::Master(MasterMutant::PartialRelease), 10),
@@ -207,6 +210,7 @@ pub(crate) fn needs_workloads(mutant: SimMutant) -> bool {
                 | SkipDifference
                 | StaleRows
                 | StaleMaintenance
+                | StaleOpenings
                 | SharedApiHost
                 | ForgetTraefik
         ) | SimMutant::Agent(AgentMutant::RebootFailsRun)

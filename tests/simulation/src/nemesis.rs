@@ -429,6 +429,7 @@ impl SimCluster {
             disk: maybe("the disk is full"),
             memory: maybe("memory is exhausted"),
             dns: None,
+            firewall: None,
             limits: None,
             is_disk_silent: false,
             is_disk_dead: false,

@@ -95,5 +95,6 @@ fn request(cluster: &mut TestState, person: &str, command: JobCommand) -> Outcom
         request: String::new(),
         wipes: false,
         overrides_protection: false,
+        codes_refusal: false,
     }))
 }

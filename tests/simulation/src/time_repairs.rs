@@ -12,9 +12,7 @@ impl SimCluster {
             return;
         }
         let Some((id, state)) = self.leader().map(|leader| (leader.id(), leader.state())) else { return };
-        if !state.feature_level().since_0_5() {
-            return;
-        }
+
         let is_ahead = state.now > self.bus.wall(AHEAD_MILLIS / 2);
         self.record_fault(if is_ahead { "time repaired" } else { "clock far ahead" }, Endpoint::Master(id));
         let Self { bus, masters, .. } = self;

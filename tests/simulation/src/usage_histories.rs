@@ -66,6 +66,7 @@ fn start(cluster: &mut TestState, submitter: &'static str) -> Result<Span, Strin
         request: String::new(),
         wipes: false,
         overrides_protection: false,
+        codes_refusal: false,
     };
     let start = Command::Job(JobCommand::Start { job: job_id("lab.work"), planned_for: None });
     let Outcome::RunStarted { id } = cluster.run(start.requested_by(by)) else {

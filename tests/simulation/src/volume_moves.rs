@@ -16,7 +16,7 @@ impl SimCluster {
         let has_faults = self.faults_ended_at.is_none();
         for process in self.masters.values_mut().filter_map(|master| master.process.as_mut()) {
             let state = process.state();
-            if !process.is_leading() || !state.feature_level().since_0_4() {
+            if !process.is_leading() {
                 continue;
             }
             for (volume, claim) in &state.volumes {

@@ -1,7 +1,6 @@
 //! Checks that the simulator catches every mutant.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use simulation::mutants::{ALL, catch_mutant};
 
 const THREADS: usize = 2;
@@ -12,7 +11,7 @@ fn every_mutant_is_caught() {
     let next = Mutex::new(ALL.iter());
     let run = || {
         let mut missed = Vec::new();
-        while let Some((mutant, seeds)) = { next.lock().unwrap().next() } {
+        while let Some((mutant, seeds)) = { next.lock().next() } {
             missed.extend(catch_mutant(*mutant, *seeds).is_none().then_some(*mutant));
         }
         missed

@@ -192,6 +192,7 @@ impl AgentMachine {
         let info = AgentInfo {
             key: Some(KeyId([byte; 16])),
             architectures: vec!["amd64".to_owned()],
+            recorded_protocol: 0,
             outside: spec::wire::OutsideAccess {
                 ingress: Some(([0, 0, 0, 0], 80).into()),
                 is_name_unknown: true,

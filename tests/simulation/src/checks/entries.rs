@@ -150,7 +150,7 @@ impl Checks {
         self.check_instances(now, entry);
         self.check_runs(now, before, entry);
         self.check_claims(now, before, entry);
-        self.check_reverts(now, before, entry);
+        self.check_reverts(now, entry);
         self.check_outcomes(now, entry);
         self.check_maxima(now, before, entry);
         self.check_time_repair(now, before, entry);

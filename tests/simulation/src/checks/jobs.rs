@@ -71,12 +71,7 @@ impl Checks {
                     self.runs.ended.insert(id.clone());
                     self.require(was_active, now, "I18", || format!("run {id} ends and was not active"));
                     let is_recorded =
-                        [before, &entry.after].iter().any(|state| !state.feature_level().since_0_7())
-                            || entry
-                                .after
-                                .history
-                                .find(id)
-                                .is_some_and(|record| record.run.outcome == run.outcome);
+                        entry.after.history.find(id).is_some_and(|record| record.run.outcome == run.outcome);
                     self.require(is_recorded, now, "I84", || format!("the history lacks the end of {id}"));
                     let seen = self.runs.succeeded.remove(id).map_or(0, |instances| instances.len() as u32);
                     let is_right = run.info.array.as_ref().is_none_or(|array| {

@@ -30,7 +30,12 @@ fn change_of(deployment: &Deployment) -> Change {
             deployment.actions().filter(|action| (action.kind == ActionKind::StopApplication) == is_removed);
         Vec::from_iter(BTreeSet::from_iter(actions.map(|action| action.app.clone())))
     };
-    Change { version: deployment.version, apps: apps_with(false), removed: apps_with(true), project: None }
+    Change {
+        version: deployment.version,
+        apps: apps_with(false),
+        removed: apps_with(true),
+        ..Change::default()
+    }
 }
 
 /// Whether enough tasks of the current definition have run well for the whole watch, or have completed.
@@ -93,6 +98,7 @@ impl Checks {
             reports: &Default::default(),
             agents: &ObservedConditions::default(),
             failing_routes: &Default::default(),
+            trials: &Default::default(),
             ending: ending.as_ref(),
             starting: &BTreeSet::new(),
             unserved: &|_| None,

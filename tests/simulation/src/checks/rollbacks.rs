@@ -1,17 +1,14 @@
 //! I81: each automatic revert of a failed deployment is a release, from which every leader tells `status` and the channels.
 
 use base::ids::GroupId;
-use state::{Command, Event, State};
+use state::{Command, Event};
 
 use super::Checks;
 use crate::master::ObservedEntry;
 use crate::queue::Millis;
 
 impl Checks {
-    pub(super) fn check_reverts(&mut self, now: Millis, before: &State, entry: &ObservedEntry) {
-        if !before.feature_level().since_0_7() {
-            return;
-        }
+    pub(super) fn check_reverts(&mut self, now: Millis, entry: &ObservedEntry) {
         for event in entry.applied.events.iter() {
             let Event::DeploymentStarted { deployment } = event else { continue };
             let is_its_own = |command: &Command| matches!(command, Command::RevertDeployment { deployment: id, .. } if *id == deployment.id);

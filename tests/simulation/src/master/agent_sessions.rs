@@ -115,7 +115,7 @@ impl MasterProcess {
         if let (Some(agent), Some(session), Some(leader)) =
             (agent, &connection.session, &mut self.leader_state)
         {
-            let heard_at = session.renewed_until(bus.instant());
+            let heard_at = session.renewed_until();
             let latest = leader.ended_sessions.entry(agent.clone()).or_insert(heard_at);
             *latest = heard_at.max(*latest);
         }

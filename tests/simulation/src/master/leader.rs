@@ -288,7 +288,7 @@ impl MasterProcess {
                 Command::Expunge { tasks: kept }
             } else if !tasks.is_empty() {
                 Command::KillTasks { tasks, wipe: true, reason: KillReason::Requested }
-            } else if has_volumes && agent.tasks.is_empty() && state.feature_level().since_0_7() {
+            } else if has_volumes && agent.tasks.is_empty() {
                 let own = state.volumes.iter().filter(|(_, claim)| claim.agent == agent.id);
                 let start_empty = own.map(|(key, _)| key.clone()).collect();
                 Command::Machine(state::MachineCommand::Forget { agent: agent.id.clone(), start_empty })

@@ -51,17 +51,9 @@ pub fn info(id: u64, name_number: u64, version: &str) -> MasterInfo {
 }
 
 /// Returns the version that a master runs from the start of a run until it restarts. In every second run
-/// these are older versions, so that the masters are upgraded one by one.
-pub fn first_version(seed: u64, id: u64) -> String {
-    match (seed % 4, id % 2) {
-        (0 | 2, _) => MasterInfo::own_version(),
-        (1, 0) => "0.1.0".to_owned(),
-        (3, _) if seed % 32 == 31 => "0.6.0+level.18".to_owned(),
-        (3, _) if seed % 16 == 15 => "0.5.0+level.17".to_owned(),
-        (3, _) if seed % 8 == 7 => "0.4.0+level.16".to_owned(),
-        (3, 1) => "0.3.0+level.15".to_owned(),
-        _ => "0.2.0".to_owned(),
-    }
+/// it is the last release, so that the masters are upgraded one by one.
+pub fn first_version(seed: u64) -> String {
+    if seed.is_multiple_of(2) { MasterInfo::own_version() } else { "0.7.0+level.19".to_owned() }
 }
 
 impl MasterProcess {

@@ -109,12 +109,9 @@ impl MasterProcess {
     }
 }
 
-/// Returns the command in the name of the client, if all masters know such commands. Some tokens of a client are only for the
+/// Returns the command in the name of the client. Some tokens of a client are only for the
 /// client's own group, or for a part of it.
 fn requested(state: &State, request: &SimRequest, command: Command) -> Command {
-    if !state.feature_level().since_0_3() {
-        return command;
-    }
     let group = match request.number % 8 {
         0 => format!("/c{}", request.client),
         1 => format!("/c{}/jobs", request.client),
@@ -128,6 +125,7 @@ fn requested(state: &State, request: &SimRequest, command: Command) -> Command {
         request: String::new(),
         wipes: false,
         overrides_protection: false,
+        codes_refusal: state.feature_level().reads_newest(),
     };
     Command::FromClient(Box::new(ClientCommand { by, command }))
 }
@@ -145,9 +143,7 @@ fn command_for(state: &State, request: &SimRequest, id: DeploymentId) -> Option<
             let app = App { instances: *instances, ..App::clone(&entry.app) };
             deploy.put.push(PutApp::replacing_current(state, app));
         }
-        ClientAction::Restart(app)
-            if state.feature_level().since_0_5() && id.0.as_u128().is_multiple_of(2) =>
-        {
+        ClientAction::Restart(app) if id.0.as_u128().is_multiple_of(2) => {
             deploy.restart.push(app.clone());
             let address = GroupId::of_app(app);
             let change = GroupDeploy {
@@ -200,7 +196,7 @@ fn command_for(state: &State, request: &SimRequest, id: DeploymentId) -> Option<
             }));
         }
         ClientAction::StartRun(job) => {
-            let has_parameter = request.force && state.feature_level().since_0_4();
+            let has_parameter = request.force;
             let env = has_parameter.then(|| ("DAY".to_owned(), "1".to_owned())).into_iter().collect();
             let last = state.job(job).and_then(|entry| entry.ended_runs().first()?.info.array.clone());
             let is_array = state.job(job).is_some_and(|entry| entry.job.array.is_some());
@@ -233,13 +229,8 @@ fn command_for(state: &State, request: &SimRequest, id: DeploymentId) -> Option<
     Some(Command::Deploy(deploy))
 }
 
-/// Returns the command for a change of a group. Masters of earlier versions know no groups: there the apps are removed.
+/// Returns the command for a change of a group.
 fn plan_group(state: &State, group: &GroupId, action: &GroupAction, mut deploy: Deploy) -> Option<Command> {
-    if !state.feature_level().since_0_3() {
-        deploy.remove.extend(state.apps_below(group.as_str()).map(|entry| entry.app.id.clone()));
-        let removes = matches!(action, GroupAction::Remove) && !deploy.remove.is_empty();
-        return removes.then_some(Command::Deploy(deploy));
-    }
     let address = group.clone();
     let request = match action {
         GroupAction::Put { apps, dependencies } => {
@@ -263,7 +254,7 @@ fn plan_group(state: &State, group: &GroupId, action: &GroupAction, mut deploy: 
         }
     };
     // So that releases go through elections, snapshots and repairs of the time.
-    let release = state.feature_level().since_0_5().then(state::ReleaseRequest::default);
+    let release = Some(state::ReleaseRequest::default());
     let change = GroupDeploy { parts: Default::default(), deploy, request, address, if_match: None, release };
     Some(Command::Group(GroupCommand::Deploy(Box::new(change))))
 }

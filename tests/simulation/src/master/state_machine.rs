@@ -1,9 +1,10 @@
 //! The real state as raft's state machine, with an observer through which the simulation sees every applied
 //! entry.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use consensus::{ChunkReader, RaftLeadership, RaftStateMachine, SnapshotChunks, SnapshotSource, Transport};
+use parking_lot::{Mutex, MutexGuard};
 use raft::eraftpb::Message;
 use state::{AppliedEntry, CommandEntry, DecodedEntries, FeatureLevel, Outcome, State};
 
@@ -60,7 +61,7 @@ pub struct StateObserver(Arc<Mutex<ObservedChanges>>);
 impl StateObserver {
     /// Locks the record of changes.
     pub fn lock(&self) -> MutexGuard<'_, ObservedChanges> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the current state. The clone is cheap.
@@ -139,7 +140,7 @@ impl MessageQueue {
     }
 
     fn open(&self) -> MutexGuard<'_, Vec<Envelope>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

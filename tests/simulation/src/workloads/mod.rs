@@ -237,5 +237,6 @@ fn by_person(change: state::GroupDeploy) -> Command {
         request: String::new(),
         wipes: false,
         overrides_protection: false,
+        codes_refusal: false,
     })
 }

@@ -101,7 +101,7 @@ impl Pipeline {
         let Outcome::RunStarted { id } = world.run(Command::Job(request.into()))? else { return Ok(()) };
         let state = world.state();
         if let Some(run) = state.runs.get(&id) {
-            let expected = match earlier.filter(|_| state.feature_level().since_0_7()) {
+            let expected = match earlier {
                 Some(earlier) => self.rates.get(&earlier.info.id),
                 None => job.run.env.get("RATE"),
             };

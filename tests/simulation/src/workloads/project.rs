@@ -156,8 +156,15 @@ fn open_route(world: &mut World<'_>) -> Checked {
         return Ok(());
     }
     let (overrides_protection, request) = (world.rng.bool(), String::new());
-    let by =
-        Requester { name: "ann".into(), group, address: None, request, wipes: false, overrides_protection };
+    let by = Requester {
+        name: "ann".into(),
+        group,
+        address: None,
+        request,
+        wipes: false,
+        overrides_protection,
+        codes_refusal: false,
+    };
     let open = Command::Deploy(world.change(vec![site(json!({"host": "guarded.test"}))]));
     let is_open = matches!(world.run(open.requested_by(by))?, Outcome::Deployed { .. });
     require(overrides_protection || !is_open, "I70", || "a protected route is opened".to_owned())

@@ -105,7 +105,7 @@ impl Shop {
 impl World<'_> {
     fn change_shop(&mut self, deploy: Deploy, request: GroupRequest) -> Checked {
         let mut release = ReleaseRequest::default();
-        if self.state().feature_level() >= state::FeatureLevel::LEVEL_20 {
+        if self.state().feature_level().reads_newest() {
             release.note.repository = "root:shop".to_owned();
         }
         let (address, release) = (GroupId::parse(GROUP).expect("a path"), Some(release));

@@ -75,6 +75,11 @@ fn any_change(world: &mut World<'_>) -> Option<Command> {
             let update = NetworkUpdate { added: (0..120).map(name).collect(), ..NetworkUpdate::default() };
             Command::Network(NetworkCommand::Update(update))
         }
+        55..61 => {
+            let opening = ["203.0.113.0/24", "8080"][world.rng.usize(..2)].parse().expect("an opening");
+            let is_open = !world.state().access.openings.contains(&opening);
+            Command::Access(AccessCommand::SetOpening { opening, is_open })
+        }
         _ => return None,
     })
 }

@@ -2,6 +2,7 @@
 //! I61: an ingress that is up to date closes exactly the routes of the apps that are under maintenance.
 //! I62: no ingress gives the host of the API to an app, or serves an app that was deployed behind a Traefik.
 //! I52: the sum of the updates that an agent has got is the table that is derived from the whole state.
+//! I92: an agent that is up to date lets in exactly the networks and ports that an administrator has listed.
 //! I74: no route, address or name of an app with `primaryCheck` leads to more than one task. `checks` has the names.
 //!
 //! The leader's feed and the agents' replicas are the product's. Sessions are slow, break, or are those of agents of 0.4.
@@ -11,10 +12,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use base::ids::AgentId;
-use feed::{NetworkRow, Replica, RouteRow};
+use feed::{FirewallRow, NetworkRow, Replica, RouteRow};
 use master::table_feed::{FeedInput, Subscriber, TableFeed};
 use routes::{IngressReport, ListenAddress, ListenerKind, PemCertificate, RoutingTable, WeightedBackend};
 use spec::wire::MasterMessage;
+use spec::wire::firewall::FirewallTable;
 use spec::wire::network::{NetworkReport, NetworkTable};
 use state::{Agent, Goal, Presence, RoutingScope, State, Task};
 
@@ -43,6 +45,9 @@ struct TableSession {
     replicas: (Replica<NetworkRow>, Replica<RouteRow>),
     network: Option<NetworkTable>,
     routes: RoutingTable,
+    firewall_replica: Replica<FirewallRow>,
+    firewall: Option<FirewallTable>,
+    expected_firewall: Option<FirewallTable>,
 }
 
 impl TableLeader {
@@ -64,6 +69,7 @@ impl TableLeader {
             if let Some(state) = expected {
                 check_maintenance(&session.routes, &state)?;
                 session.check_primary(&state)?;
+                session.check_firewall()?;
             }
             received.map_err(|text| ("I52", text))?;
             check_hosts(&session.routes)?;
@@ -78,7 +84,7 @@ impl TableLeader {
         self.sessions.retain(|key, _| wanted.contains(key) && world.rng.u8(..200) > 0);
         for (number, (agent, is_ingress)) in wanted.into_iter().enumerate() {
             let mut subscriber = Subscriber::default();
-            subscriber.takes_differences = world.rng.u8(..4) > 0;
+            let is_upgraded = world.rng.u8(..4) > 0;
             if is_ingress {
                 let listeners =
                     vec![ListenAddress { kind: ListenerKind::Tcp, address: ([0; 4], 7000).into() }];
@@ -89,6 +95,7 @@ impl TableLeader {
                 let report =
                     NetworkReport { key: Some(key_of(&agent)), is_ready: true, ..NetworkReport::default() };
                 subscriber.network = Some(Arc::new(report));
+                subscriber.has_firewall = is_upgraded;
             }
             self.sessions
                 .entry((agent, is_ingress))
@@ -118,7 +125,13 @@ impl TableLeader {
             self.sessions.values_mut().zip(round.updates).zip(&mut subscribers)
         {
             session.subscriber.send(updates);
-            if before.next_message().is_none() {
+            // A table gets no update while an earlier one is on its way.
+            let waiting = Vec::from_iter(std::iter::from_fn(|| before.next_message()));
+            let is_of_firewall = |message: &MasterMessage| matches!(message, MasterMessage::Firewall(_));
+            if !waiting.iter().any(is_of_firewall) {
+                session.expected_firewall = state.firewall_table();
+            }
+            if waiting.iter().all(is_of_firewall) {
                 session.expected = Some(state.clone());
             }
         }
@@ -205,6 +218,11 @@ fn check_maintenance(table: &RoutingTable, state: &State) -> Checked {
 }
 
 impl TableSession {
+    fn check_firewall(&self) -> Checked {
+        let expected = self.expected_firewall.clone().filter(|_| self.subscriber.has_firewall);
+        compare(&self.firewall, &expected).map_err(|text| ("I92", text))
+    }
+
     fn check_primary(&self, state: &State) -> Checked {
         let app = sites::WITH_PRIMARY;
         let routes = self.routes.routes.iter().filter(|it| it.app == app).map(|it| it.backends.len());
@@ -254,15 +272,16 @@ impl TableSession {
 
     /// These tables fit into one part.
     fn read(&mut self, message: &MasterMessage) -> std::io::Result<()> {
-        match (message, self.subscriber.takes_differences) {
-            (MasterMessage::Network(part), true) => {
+        match message {
+            MasterMessage::Network(part) => {
                 self.network = self.replicas.0.receive(part)?.unwrap_or_default().whole()
             }
-            (MasterMessage::Routes(part), true) => {
+            MasterMessage::Routes(part) => {
                 self.routes = self.replicas.1.receive(part)?.unwrap_or_default().whole()
             }
-            (MasterMessage::Network(part), false) => self.network = serde_json::from_slice(&part.json)?,
-            (MasterMessage::Routes(part), false) => self.routes = serde_json::from_slice(&part.json)?,
+            MasterMessage::Firewall(part) => {
+                self.firewall = self.firewall_replica.receive(part)?.unwrap_or_default().whole()
+            }
             _ => {}
         }
         if let (MasterMessage::Routes(part), Some(report)) = (message, &mut self.subscriber.ingress) {
