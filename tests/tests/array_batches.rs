@@ -30,7 +30,7 @@ fn each_index_has_its_own_line_result_and_retries() -> anyhow::Result<()> {
     ensure!((0..40).all(|index| text.contains(&line(index)) == (index <= 5)), "{text}");
 
     let (code, text) = clusterctl(&cluster, &["collect", "sweep", "--to=all"])?;
-    ensure!(code == Some(0), "{text}");
+    ensure!(code == Some(1) && text.contains("has not succeeded"), "{text}");
     let outputs =
         fs::read_dir(cluster.path("all"))?.map(|task| fs::read_to_string(task?.path().join("stdout")));
     let collected = outputs.collect::<Result<String, _>>()?;

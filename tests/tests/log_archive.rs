@@ -160,8 +160,8 @@ fn a_group_searches_all_releases_on_three_machines_and_hears_of_a_silent_one() -
         create_image()?;
         cluster.start()?;
         cluster.run(&words("ca init"))?;
-        cluster.run(&words("policy set / --strict"))?;
-        let token = cluster.run(&words("token create deploy --name ci --group /shop"))?;
+        cluster.run(&words("policies set / --strict"))?;
+        let token = cluster.run(&words("tokens create deploy --name ci --group /shop"))?;
         let checkout = scratch.join("shop");
         fs::create_dir(&checkout)?;
         let command = |line: &str| {

@@ -173,6 +173,7 @@ fn replace_each_process(old_program: std::path::PathBuf) -> anyhow::Result<()> {
             from_dir: None,
             tasks: 4,
             gap_max: f64::INFINITY,
+            stop_all: false,
             profile: Profile::Dev,
         };
         upgrade_cluster(&options, &program, scratch)

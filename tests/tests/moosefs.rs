@@ -35,7 +35,7 @@ fn a_job_continues_on_another_machine_from_its_files() -> anyhow::Result<()> {
         for machine in &cluster.machines {
             run_command(machine.command("mount").arg("--bind").arg(debian.join("usr")).arg("/usr/local"))?;
         }
-        cluster.run(&["policy", "set", "/", "--root=no", "--privileged=no"])?;
+        cluster.run(&["policies", "set", "/", "--root=no", "--privileged=no"])?;
         let mut group = document("group.json")?;
         let mut job = document("job.json")?;
         // The master of MooseFS has to survive the job's machine.

@@ -32,7 +32,7 @@ fn a_program_gets_one_world_or_fails() -> anyhow::Result<()> {
         run_command(Command::new("mpicc.mpich").arg(&source).args(["-o", "mpich"]).current_dir(&code))?;
         let mut cluster = SeparateMachines::new(scratch)?;
         cluster.start()?;
-        cluster.run(&["policy", "set", "/", "--root=no"])?;
+        cluster.run(&["policies", "set", "/", "--root=no"])?;
         // Two instances fit on a machine, so there are both neighbours and remote ones.
         let run = |rest: &str| {
             let line = format!(

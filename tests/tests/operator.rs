@@ -188,7 +188,7 @@ fn replace(
 fn one_survives(cluster: &mut NetnsCluster, operator: &OperatorCli) -> anyhow::Result<()> {
     let masters = cluster.nodes(Role::Master);
     let dir = cluster.process(masters[0]).dir.to_string_lossy().into_owned();
-    let recover = ["recover", "--name", "m1", "--data-dir", &dir];
+    let recover = ["masters", "recover", "--name", "m1", "--data-dir", &dir];
     let confirmed = [&recover[..], &["--yes"]].concat();
     operator.expect_exit(&confirmed, 1, "is in use by another process")?;
     for &node in &masters {

@@ -146,7 +146,7 @@ fn install_by_hand(machines: &SshMachines) -> anyhow::Result<()> {
         machines.on(name, &format!("{join} --ingress"))?;
     }
     machines.shell("ssh m1 clusterctl network enable; ssh m1 clusterctl ca show >ca.pem")?;
-    let created: Value = serde_json::from_str(&machines.on("m1", "clusterctl -o json token create admin")?)?;
+    let created: Value = serde_json::from_str(&machines.on("m1", "clusterctl -o json tokens create admin")?)?;
     let masters = "https://10.99.0.10:8080,https://10.99.0.11:8080,https://10.99.0.12:8080";
     let client = format!(
         "#!/bin/sh\nCLUSTERCTL_TOKEN={} exec ./old --ca ca.pem --master {masters} \"$@\"",
@@ -288,5 +288,48 @@ fn an_upgrade_continues_after_a_cut_at_each_step() -> anyhow::Result<()> {
         assert!(cuts >= 15, "{cuts} cuts");
         assert_eq!(listed(machines, "masters", "version")?, vec![state::MasterInfo::own_version(); 3]);
         assert_all_run(machines, "bin/clusterctl")
+    })
+}
+
+#[test]
+fn an_upgrade_first_shows_what_it_closes_and_its_advice_keeps_that_open() -> anyhow::Result<()> {
+    last_release()?;
+    on_ssh_machines(3, |machines| {
+        install_by_hand(machines)?;
+        deploy_site(machines, "before")?;
+        let urgent = json!({"id": "/research/train", "cmd": "true", "instances": 0, "priority": 5,
+            "routes": [{"host": "train.internal", "basicAuth": {"users": "ann:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g="}}]});
+        let db = json!({"id": "/shop/db", "instances": 0, "container": {"docker": {"image": "db"}},
+            "networks": [{"mode": "container", "name": "gantry"}]});
+        machines.shell(&format!("echo '[{urgent}, {db}]' | old deploy -"))?;
+        machines
+            .shell("for name in ann bob; do old tokens create deploy --group /research --name $name; done")?;
+        let tasks: Vec<api::TaskInfo> = serde_json::from_str(&machines.shell("old tasks -o json")?)?;
+        let port = tasks[0].ports[0];
+        let visit =
+            || machines.shell(&format!("curl -s -m 1 'http://198.51.100.[10-12]:{port}' | grep before"));
+        visit()?;
+
+        let plan = format!("clusterctl upgrade {ALL} --plan");
+        let notice = machines.shell(&plan)?;
+        for part in [&format!(":{port}"), "train.internal of /research/train", "ann, bob in /research"] {
+            ensure!(notice.contains(part), "{part}: {notice}");
+        }
+        assert_all_run(machines, "old")?;
+        let policies =
+            Vec::from_iter(notice.lines().filter_map(|line| line.split_once("clusterctl policies")));
+        ensure!(policies.len() == 2, "{notice}");
+        for (_, rest) in policies {
+            machines.shell(&format!("old policies{rest}"))?;
+        }
+        ensure!(!machines.shell(&plan)?.contains("policies"));
+
+        machines.shell(&format!("clusterctl upgrade {ALL} --allow 198.51.100.1"))?;
+        visit()?;
+        machines.on("m1", "clusterctl firewall remove 198.51.100.1")?;
+        wait_until("the closed port", || visit().err().context("it is open"))?;
+        assert_eq!(listed(machines, "tasks", "id")?.len(), tasks.len());
+        ensure!(listed(machines, "tasks", "id")?.contains(&tasks[0].id), "a task has restarted");
+        get_site(machines, "before")
     })
 }

@@ -203,6 +203,28 @@ fn an_app_with_a_priority_evicts_the_runs_of_one_agent_which_finish_later() -> a
 }
 
 #[test]
+fn a_group_with_a_token_evicts_others_only_once_an_administrator_allows_a_priority() -> anyhow::Result<()> {
+    let shared = SharedCluster::start()?;
+    shared.submit("shop.work", 8)?;
+    shared.wait_for_running("shop.work", 8)?;
+    shared.cluster.request_ok("POST", "/v1/tokens?role=deploy&group=/research", &Value::Null)?;
+    let app =
+        json!({"id": "/research/train", "cmd": "exec sleep 100000", "cpus": 4, "mem": 32, "priority": 1});
+    shared.cluster.create_app(&app)?;
+    wait_until("the app to wait", || {
+        let queue = shared.cluster.get("/v2/queue?extensions=true")?;
+        ensure!(queue["queue"][0]["standing"]["missing"]["cpus"] == 4.0, "{queue}");
+        Ok(())
+    })?;
+    assert_eq!(shared.evicted("shop.work")?, Vec::<Value>::new());
+
+    shared.cluster.request_ok("PATCH", "/v1/policies/research", &json!({"maxPriority": 1}))?;
+    shared.cluster.wait_until_running("research/train", 1)?;
+    assert_eq!(shared.evicted("shop.work")?.len(), 4);
+    Ok(())
+}
+
+#[test]
 fn runs_over_the_maximum_of_a_quota_wait_and_block_nobody() -> anyhow::Result<()> {
     let shared = SharedCluster::start()?;
     shared.set_quota("team", &json!({"maximum": {"cpus": 2}}))?;

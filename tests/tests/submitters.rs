@@ -22,7 +22,7 @@ impl Lab {
         let second = cluster.agent_with("agent-2", runtime, &["--no-resolver", "--gpus=1"])?;
         cluster.wait_for_agents(2)?;
         let lab = Self { _programs: [master, first, second], cluster };
-        lab.ok("", "policy set / --strict")?;
+        lab.ok("", "policies set / --strict")?;
         Ok(lab)
     }
 
@@ -51,13 +51,13 @@ impl Lab {
 fn runs_have_the_user_of_their_token_or_group_and_are_listed_and_charged() -> anyhow::Result<()> {
     let lab = Lab::start("process")?;
     // This account has a login shell, for which a strict policy refuses it to everybody else.
-    let ann = lab.ok("", "token create deploy --name=ann --group=/vision --unix-user=sync")?;
-    let bob = lab.ok("", "token create deploy --name=bob --group=/vision")?;
-    let eve = lab.ok("", "token create deploy --name=eve --group=/nlp")?;
-    lab.expect("", "token create deploy --unix-user=0", 1)?;
+    let ann = lab.ok("", "tokens create deploy --name=ann --group=/vision --unix-user=sync")?;
+    let bob = lab.ok("", "tokens create deploy --name=bob --group=/vision")?;
+    let eve = lab.ok("", "tokens create deploy --name=eve --group=/nlp")?;
+    lab.expect("", "tokens create deploy --unix-user=0", 1)?;
     assert_eq!(lab.ok(&ann, "run -- id -un")?, "sync");
     ensure!(lab.expect(&bob, "run --user=sync -- true", 1)?.contains("can log in"));
-    let kim = lab.ok("", "token create deploy --name=kim --group=/audio --unix-user=7001:7001")?;
+    let kim = lab.ok("", "tokens create deploy --name=kim --group=/audio --unix-user=7001:7001")?;
     assert_eq!(lab.ok(&kim, "run --user=7001 -- id -u")?, "7001");
     ensure!(lab.expect(&eve, "run --user=7001:7001 -- true", 1)?.contains("another access token"));
     let of_group = lab.ok(&bob, "run --constraint=hostname=agent-1 -- id -u")?;
@@ -66,7 +66,7 @@ fn runs_have_the_user_of_their_token_or_group_and_are_listed_and_charged() -> an
     let mounting = "run --volume=/usr:in:ro -- test -d in/bin";
     let said = lab.expect(&bob, mounting, 1)?;
     ensure!(said.contains("policies set /vision --host-path"), "{said}");
-    lab.ok("", "policy set /vision --host-path=/usr")?;
+    lab.ok("", "policies set /vision --host-path=/usr")?;
     lab.ok(&bob, mounting)?;
     assert_ne!(lab.ok(&eve, "run -- id -u")?, of_group);
 
@@ -80,7 +80,7 @@ fn runs_have_the_user_of_their_token_or_group_and_are_listed_and_charged() -> an
     }
     assert_eq!(lab.ok(&eve, "runs --all -o json")?, "[]");
 
-    lab.ok(&ann, "jobs --remove=vision.a")?;
+    lab.ok(&ann, "jobs remove vision.a")?;
     let report: Value = serde_json::from_str(&lab.ok(&bob, "usage --days=90 -o json")?)?;
     let [group] = &report["groups"].as_array().context("no groups")?[..] else { anyhow::bail!("{report}") };
     let first = &group["submitters"][0];
@@ -104,8 +104,8 @@ fn runs_have_the_user_of_their_token_or_group_and_are_listed_and_charged() -> an
 fn a_colleague_who_uses_the_same_name_changes_neither_a_rerun_nor_what_a_run_has_asked_for()
 -> anyhow::Result<()> {
     let lab = Lab::start("process")?;
-    let ann = lab.ok("", "token create deploy --name=ann --group=/vision")?;
-    let bob = lab.ok("", "token create deploy --name=bob --group=/vision")?;
+    let ann = lab.ok("", "tokens create deploy --name=ann --group=/vision")?;
+    let bob = lab.ok("", "tokens create deploy --name=bob --group=/vision")?;
     let hers = "run --name=vision.sweep --array=0-1 --mem=40 --time=00:10:00";
     lab.expect(&ann, &format!("{hers} -- exit $GANTRY_INDEX"), 1)?;
     lab.expect(&bob, "run --name=vision.sweep --array=0-1 --mem=50 -- exit 1", 1)?;
@@ -123,6 +123,33 @@ fn a_colleague_who_uses_the_same_name_changes_neither_a_rerun_nor_what_a_run_has
     let (_, advice) = said.split_once("as it is now: clusterctl ").context(said.clone())?;
     ensure!(said.contains("changed by ann") && lab.ok(&bob, advice)?.contains("vision.sweep/"), "{said}");
     Ok(())
+}
+
+#[test]
+fn colleagues_run_side_by_side_under_one_name_and_cannot_enter_or_end_each_others_runs() -> anyhow::Result<()>
+{
+    let lab = Lab::start("process")?;
+    let ann = lab.ok("", "tokens create deploy --name=ann --group=/lab")?;
+    let bob = lab.ok("", "tokens create deploy --name=bob --group=/lab")?;
+    let operator = lab.ok("", "tokens create operate")?;
+    let train = "run --detach --name=lab.train --instances=1:2 -- exec sleep 600";
+    let hers = lab.ok(&ann, train)?;
+    let his = lab.ok(&bob, train)?;
+    wait_for("both runs", || Ok(lab.ok(&bob, "runs")?.matches("ACTIVE").count() == 2))?;
+
+    let run = lab.cluster.get(&format!("/v1/jobs/{}", hers.replace('/', "/runs/")))?;
+    let task = run["tasks"][0]["id"].as_str().context("no task")?;
+    let enter = |token: &str| {
+        let mut exec = lab.cluster.clusterctl(&["exec", task, "--", "true"])?;
+        anyhow::Ok(exec.env("CLUSTERCTL_TOKEN", token).output()?.status.success())
+    };
+    assert_eq!([enter(&ann)?, enter(&operator)?, enter(&bob)?], [true, true, false]);
+    for line in [format!("stop {hers}"), "jobs remove lab.train".to_owned()] {
+        let said = lab.expect(&bob, &line, 1)?;
+        ensure!(said.contains("belongs to ann"), "{line}: {said}");
+    }
+    lab.ok(&bob, &format!("stop {his}"))?;
+    lab.ok(&operator, &format!("stop {hers}")).map(drop)
 }
 
 #[test]

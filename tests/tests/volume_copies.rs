@@ -68,7 +68,7 @@ fn restore_cluster(cluster: &mut SeparateMachines, backup: &str) -> anyhow::Resu
     cluster.machines.iter_mut().for_each(|machine| machine.master = None);
     let data = cluster.machines[0].disk.join("master");
     fs::remove_dir_all(&data)?;
-    cluster.run(&["restore", backup, "--name", "m1", "--data-dir", data.to_str().unwrap()])?;
+    cluster.run(&["masters", "restore", backup, "--name", "m1", "--data-dir", data.to_str().unwrap()])?;
     cluster.start_master(0)
 }
 
@@ -82,7 +82,7 @@ fn a_cluster_backup_from_the_middle_of_a_move_offers_the_newest_copy() -> anyhow
         add_row(&cluster, "first")?;
         cluster.machines[1].agent = None;
         cluster.run(&["volumes", "move", APP, "--to", "m2", "--detach"])?;
-        cluster.run(&["backup", "nightly"])?;
+        cluster.run(&["masters", "backup", "nightly"])?;
         cluster.start_agent(1)?;
         await_copies(&cluster, [("m1", "replaced")])?;
         assert_eq!(problems(&cluster)?, "");

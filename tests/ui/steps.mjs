@@ -82,10 +82,6 @@ export async function searchDocs(page) {
   await page.keyboard.press('Enter');
   await page.getByRole('link', { name: 'Rolling upgrade', exact: true }).first().click();
   await page.waitForURL('**/docs/upgrades#rolling-upgrade');
-  await page.goto('/docs/operations#replace-a-master', { waitUntil: 'commit' });
-  await page.waitForURL('**/docs/machines#replace-a-master');
-  await page.goto('/docs/backup#replace-all-machines', { waitUntil: 'commit' });
-  await page.waitForURL('**/docs/outage#restore-the-cluster-on-new-machines');
 }
 
 /** The page about the REST API sends a request, and shows the answer with the line for `curl`. */

@@ -138,6 +138,32 @@ fn code_asks_for_rules_of_feature_levels_and_compares_none_with_a_constant() {
 }
 
 #[test]
+fn the_live_code_knows_only_this_release_and_the_last_one() {
+    let sources = sources();
+    let offending = |pattern: &str, is_allowed: fn(&str) -> bool| {
+        let pattern = Regex::new(pattern).expect("a valid pattern");
+        let live = |text: &str| {
+            text.split("#[cfg(test)]\nmod tests").next().is_some_and(|code| pattern.is_match(code))
+        };
+        let found = sources.iter().filter(|(path, text)| {
+            !path.contains("tests") && !path.starts_with("xtask") && !is_allowed(path) && live(text)
+        });
+        Vec::from_iter(found.map(|(path, _)| path.clone()))
+    };
+    none(
+        &offending(r"\b(?:since|require|VERSION|RELEASE)_0_\d|#\[deprecated", |path| path.contains("/past")),
+        "only `past` names an earlier release",
+    );
+    none(
+        &offending(r"\.reads_newest\(", |path| !path.starts_with("scheduler/state/src/apply/")),
+        "new behaviour enters `apply` as a command or a field, not as a question about the release",
+    );
+    let files =
+        Vec::from_iter(sources.iter().map(|(path, _)| path.clone()).filter(|path| path.contains("/older_")));
+    none(&files, "programs before the last release are turned away at the door");
+}
+
+#[test]
 fn functions_take_plain_parameters_or_structs() {
     // This file is one of the sources, so the functions of the sample have another keyword here.
     let sample = "def one(a: u8, (b, c): (u8, u8)) {}\ndef two(a: &(u8, u8)) {}\ndef three((a, b): Alias) {}\n\
@@ -238,7 +264,10 @@ fn the_top_level_modules_of_a_crate_form_no_cycle() {
     let mut crates: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
     for (path, text) in &sources {
         let Some((name, file)) = path.split_once("/src/") else { continue };
-        crates.entry(name).or_default().push((file, text));
+        // The past is a part of the model that is kept apart: it adds methods to the model's types, which call them.
+        if !file.starts_with("past/") {
+            crates.entry(name).or_default().push((file, text));
+        }
     }
     // Its actors own their message types, and send them to each other through one bus.
     crates.remove("tests/simulation");

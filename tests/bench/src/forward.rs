@@ -83,7 +83,7 @@ pub fn run(options: &ForwardBenchArgs) -> anyhow::Result<()> {
         let mut command = shell(&format!("exec ssh -NL {port}:127.0.0.1:{database} ssh://{ssh_address}"));
         if let Some(via) = via {
             let context =
-                output_of(&mut cluster.clusterctl_as_owner(&["context", "share", "deploy", "--via", &via]))?;
+                output_of(&mut cluster.clusterctl_as_owner(&["contexts", "share", "deploy", "--via", &via]))?;
             command = shell(&format!("exec clusterctl forward /db {port}:{database}"));
             command.env("CLUSTERCTL_CONTEXT", context);
         }

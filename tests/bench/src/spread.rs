@@ -78,7 +78,7 @@ pub async fn run(options: &SpreadBenchArgs) -> anyhow::Result<()> {
 
 fn start_agent(cluster: &DevCluster, dir: &Path, number: u8) -> anyhow::Result<Daemon> {
     let token =
-        String::from_utf8(cluster.clusterctl_as_owner(&["token", "create", "agent"]).output()?.stdout)?;
+        String::from_utf8(cluster.clusterctl_as_owner(&["tokens", "create", "agent"]).output()?.stdout)?;
     let rpc = cluster.get("/v2/masters")?["masters"][0]["rpc"].as_str().context("no master")?.parse()?;
     let name = format!("agent-{number}");
     let mut command = Command::new("chrt");

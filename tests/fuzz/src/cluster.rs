@@ -57,6 +57,7 @@ fn agent(n: u8) -> AgentInfo {
     AgentInfo {
         key: None,
         architectures: Vec::new(),
+        recorded_protocol: 0,
         outside: Default::default(),
         hostname: format!("node-{n}"),
         ip: IpAddr::from([10, 0, 0, n]),

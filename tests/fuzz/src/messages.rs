@@ -14,12 +14,9 @@ use uuid::Uuid;
 
 use crate::cluster;
 
-/// The last version of the agent protocol without tagged fields.
-const OLD: u16 = 4;
-
 /// Reads a frame from an agent as a master does.
 pub(crate) fn of_agent(frame: &[u8]) {
-    [OLD, VERSION].into_iter().for_each(|protocol| scheduler::fuzzing::agent_message(frame, protocol));
+    scheduler::fuzzing::agent_message(frame);
 }
 
 /// Reads a frame from a master as an agent does.
@@ -59,7 +56,6 @@ pub(crate) fn agent_examples() -> Vec<Vec<u8>> {
     };
     let usage = Usage { at: state.now, tasks: vec![(task.clone(), Default::default())], ..Usage::default() };
     let messages = [
-        AgentMessage::Hello(Box::new(Hello { protocol: OLD, ..hello.clone() })),
         AgentMessage::Hello(Box::new(hello)),
         AgentMessage::Reports(vec![report]),
         AgentMessage::Usage(usage.clone()),
@@ -73,7 +69,7 @@ pub(crate) fn agent_examples() -> Vec<Vec<u8>> {
         AgentMessage::MoreInput { stream: 1, parts: 1 },
         AgentMessage::VolumesRemoved(vec![volumes]),
     ];
-    let encoded = |message: &AgentMessage| message.encode(VERSION).expect("a message can be encoded");
+    let encoded = |message: &AgentMessage| message.encode().expect("a message can be encoded");
     messages.iter().map(encoded).collect()
 }
 
@@ -125,7 +121,7 @@ pub(crate) fn master_examples() -> Vec<Vec<u8>> {
         MasterMessage::OpenUsage { stream: 3, tasks: vec![task.id.clone()] },
         MasterMessage::PrePull(PrePull { stream: 4, app: JsonApp(task.app.clone()), rights: None }),
     ];
-    let encoded = |message: &MasterMessage| message.encode(VERSION).expect("a message can be encoded");
+    let encoded = |message: &MasterMessage| message.encode().expect("a message can be encoded");
     messages.iter().map(encoded).collect()
 }
 

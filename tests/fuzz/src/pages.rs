@@ -28,10 +28,8 @@ fn change() -> io::Result<Change> {
     };
     let (first, ..) = capture(&old, None)?;
     let (second, blocks, _staging) = capture(&new, Some(first.clone()))?;
-    let mut frames = vec![Vec::new(); 2];
-    for (may_patch, out) in [true, false].into_iter().zip(&mut frames) {
-        blobs::send_changes(&first, &second, &blocks, may_patch, out)?;
-    }
+    let mut frames = vec![Vec::new()];
+    blobs::send_changes(&first, &second, &blocks, &mut frames[0])?;
     Ok(Change { contents: [old, new], trees: [first.tree.clone(), second.tree.clone()], frames })
 }
 

@@ -1,7 +1,7 @@
 //! Fuzz target for the REST API: a sequence of requests with any method, path, headers and body. If they have
 //! changed the state, all lists are read afterwards.
 
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -9,6 +9,7 @@ use axum::http::{Request, header};
 use http_body_util::BodyExt;
 use master::context::options::MasterOptions;
 use master::context::{Leadership, MasterContext, PendingCommand, RaftRequest, Receivers};
+use parking_lot::Mutex;
 use rest::RequestHandler;
 use state::State;
 use tokio::runtime::{Builder, Runtime};
@@ -129,7 +130,7 @@ fn read(text: &str) -> Option<Request<Body>> {
 
 pub(crate) fn requests(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
-    FUZZED_MASTER.lock().unwrap_or_else(PoisonError::into_inner).run(text);
+    FUZZED_MASTER.lock().run(text);
 }
 
 pub(crate) fn examples() -> Vec<Vec<u8>> {

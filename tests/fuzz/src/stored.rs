@@ -9,8 +9,7 @@ use uuid::Uuid;
 use crate::cluster;
 
 /// The feature levels in whose formats masters write.
-const LEVELS: [FeatureLevel; 3] =
-    [FeatureLevel::SEVERAL_MASTERS, FeatureLevel::STORED_APPS, FeatureLevel::LEVEL_15];
+const LEVELS: [FeatureLevel; 2] = [FeatureLevel::OLDEST, FeatureLevel::NEWEST];
 
 /// Reads the payload as a frame of the log and as a log entry.
 pub(crate) fn log(payload: &[u8]) {
@@ -19,27 +18,20 @@ pub(crate) fn log(payload: &[u8]) {
         for level in LEVELS.into_iter().filter(|level| is_written_whole(&batch, *level)) {
             let written = batch.encode(level);
             let again = CommandEntry::decode(&written).expect("a written batch can be read");
-            // The oldest format has definitions as JSON, in which all times after the year 9999 are the same.
-            if String::from_utf8_lossy(&written).contains(base::time::LATEST_TEXT) {
-                assert_eq!(again.encode(level), written);
-            } else {
-                assert_eq!(format!("{again:?}"), format!("{batch:?}"));
-            }
+            assert_eq!(format!("{again:?}"), format!("{batch:?}"));
         }
     }
 }
 
 /// Whether masters of this level get the whole entry. The leader refuses commands that they do not know, and leaves
-/// out how tasks have exited, and how many of their processes were killed for memory.
+/// out which tasks were cut short.
 fn is_written_whole(batch: &CommandEntry, level: FeatureLevel) -> bool {
     let is_known = |command: &Command| match command {
         _ if command.feature_level() > level => false,
         Command::Report { reports, .. } if reports.iter().any(|report| report.is_cut_short) => {
-            level.reads_0_8()
+            level.reads_newest()
         }
-        Command::Report { reports, .. } => reports
-            .iter()
-            .all(|report| level.since_0_3() || report.exit.is_none() && report.memory_kills == 0),
+
         _ => true,
     };
     batch.commands.iter().all(is_known)

@@ -1,11 +1,11 @@
-//! Tests of the master addresses that agents get, in the format of each protocol version.
+//! Tests of the master addresses that agents get.
 
 use std::net::SocketAddr;
 
 use base::ids::MasterId;
 use master::context::Leadership;
 use scheduler::master::Master;
-use spec::wire::{AgentMessage, Hello, MasterMessage, VERSION, VERSION_MIN};
+use spec::wire::{AgentMessage, MasterMessage, VERSION};
 use state::{Command, MasterInfo, Outcome};
 
 use super::*;
@@ -43,24 +43,6 @@ async fn agents_get_the_addresses_of_all_masters_and_of_new_ones() {
     agent.next_matching(|message| named(message, 5_007)).await;
     add_master(&master, 8).await;
     agent.next_matching(|message| named(message, 5_008) && named(message, 5_007)).await;
-    master.stop().await;
-}
-
-#[tokio::test]
-async fn an_agent_of_version_1_gets_no_unknown_messages() {
-    let (_dir, master) = master(NEVER).await;
-    add_master(&master, 7).await;
-    let (mut agent, _) = TestAgent::join_complete(&master, Hello { protocol: VERSION_MIN, ..hello() }).await;
-    assert_eq!(agent.welcome.protocol, VERSION_MIN);
-    assert!(agent.welcome.dns.contains(&at(60)), "the resolver gets the addresses of all masters");
-    add_master(&master, 8).await;
-    // Messages keep their order: an unwanted message about masters would arrive before the assignments.
-    deploy(master.cluster(), 1).await;
-    let placed = agent.next_matching(|message| !matches!(message, MasterMessage::Heartbeat)).await;
-    assert!(matches!(placed, MasterMessage::Assignments(_)), "{placed:?}");
-    follow(&master);
-    let closed = TestAgent::try_join(&master, Hello { protocol: VERSION_MIN, ..hello() }).await;
-    assert!(matches!(closed, Err(None)), "the connection is closed without a message");
     master.stop().await;
 }
 

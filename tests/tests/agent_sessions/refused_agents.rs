@@ -28,6 +28,7 @@ async fn invalid_agents_are_refused_with_a_reason() {
     let mut unnamed = valid();
     unnamed.info.hostname.clear();
     for (hello, word) in [
+        (Hello { protocol: 11, ..valid() }, "this agent is older than 0.7.0"),
         (Hello { protocol: VERSION + 1, ..valid() }, "masters first"),
         (Hello { cluster_id: Some(Uuid::from_u128(9)), ..valid() }, "belongs to cluster"),
         // Two clusters were restored from one backup.
@@ -91,8 +92,7 @@ async fn invalid_and_silent_connections_are_closed_and_delay_no_agent() {
     let address = master.cluster().options.rpc;
     let huge = [&MAGIC[..], &u32::MAX.to_be_bytes()].concat();
     let unreadable = [&MAGIC[..], &3u32.to_be_bytes(), &[0xff; 3]].concat();
-    let unexpected =
-        [&MAGIC[..], &1u32.to_be_bytes(), &AgentMessage::Heartbeat.encode(VERSION).unwrap()].concat();
+    let unexpected = [&MAGIC[..], &1u32.to_be_bytes(), &AgentMessage::Heartbeat.encode().unwrap()].concat();
     for bytes in [&b"GET / HTTP/1.1\r\n\r\n"[..], &huge, &unreadable, &unexpected] {
         closes(address, bytes).await;
     }
@@ -110,7 +110,7 @@ async fn invalid_and_silent_connections_are_closed_and_delay_no_agent() {
     agent.closed().await;
     let mut agent = connect(&master).await;
     let hello = AgentMessage::Hello(Box::new(hello()));
-    agent.send(Bytes::from(hello.encode(VERSION).unwrap())).await.unwrap();
+    agent.send(Bytes::from(hello.encode().unwrap())).await.unwrap();
     assert!(matches!(receive(&mut agent).await, Some(MasterMessage::Welcome(_))));
     agent.get_mut().write_all(&u32::MAX.to_be_bytes()).await.unwrap();
     while receive(&mut agent).await.is_some() {}

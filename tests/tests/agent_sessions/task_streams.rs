@@ -196,22 +196,3 @@ async fn the_end_of_the_stream_says_whether_an_agent_has_an_image() {
     }
     master.stop().await;
 }
-
-#[tokio::test]
-async fn an_agent_of_an_older_release_is_asked_only_for_what_it_knows() {
-    let (_dir, master) = master(NEVER).await;
-    let (mut agent, task) = agent_with_task(&master, Hello { protocol: 4, ..hello() }).await;
-    let StreamSource::Log(log) = log_of(&task) else { panic!("a log") };
-    let timed_log = StreamSource::Log(OpenLog { has_times: true, ..log });
-    let (usage, image) = (StreamSource::Usage(vec![task.clone()]), image_of(&master, &task));
-    for source in [command_in(&task).0, timed_log, usage, image] {
-        let error = open(&master, &agent, source).await.unwrap_err();
-        assert!(
-            matches!(&error, StreamError::Outdated(reason) if reason.contains("upgrade it")),
-            "{error:?}"
-        );
-    }
-    let _reader = open(&master, &agent, log_of(&task)).await.unwrap();
-    assert_eq!(next_log_request(&mut agent).await.task, task, "the session continues");
-    master.stop().await;
-}

@@ -88,6 +88,7 @@ pub fn hello() -> Hello {
         info: AgentInfo {
             key: None,
             architectures: Vec::new(),
+            recorded_protocol: 0,
             outside: Default::default(),
             hostname: "a".to_owned(),
             ip: Ipv4Addr::LOCALHOST.into(),
@@ -143,7 +144,7 @@ impl TestAgent {
     /// was closed.
     pub async fn try_join(master: &Master, hello: Hello) -> Result<Self, Option<MasterMessage>> {
         let mut stream = connect(master).await;
-        send_message(&mut stream, hello.protocol, AgentMessage::Hello(Box::new(hello))).await;
+        send_message(&mut stream, AgentMessage::Hello(Box::new(hello))).await;
         match receive(&mut stream).await {
             Some(MasterMessage::Welcome(welcome)) => Ok(Self { stream, welcome }),
             other => Err(other),
@@ -159,7 +160,7 @@ impl TestAgent {
     }
 
     pub async fn send(&mut self, message: AgentMessage) {
-        send_message(&mut self.stream, self.welcome.protocol, message).await;
+        send_message(&mut self.stream, message).await;
     }
 
     /// Reports one task and waits for the acknowledgement.
@@ -181,9 +182,7 @@ impl TestAgent {
     /// Returns the next message that is no heartbeat and satisfies `wanted`.
     pub async fn next_matching(&mut self, wanted: impl Fn(&MasterMessage) -> bool) -> MasterMessage {
         loop {
-            let message = receive_any(&mut self.stream, self.welcome.protocol)
-                .await
-                .expect("the master keeps the connection open");
+            let message = receive_any(&mut self.stream).await.expect("the master keeps the connection open");
             if message != MasterMessage::Heartbeat && wanted(&message) {
                 return message;
             }
@@ -206,7 +205,7 @@ impl TestAgent {
 
     /// Waits for a heartbeat of the master and ignores all other messages.
     pub async fn next_heartbeat(&mut self) {
-        while receive_any(&mut self.stream, VERSION).await.expect("the master keeps the connection open")
+        while receive_any(&mut self.stream).await.expect("the master keeps the connection open")
             != MasterMessage::Heartbeat
         {}
     }
@@ -225,28 +224,28 @@ impl TestAgent {
 /// Connects, sends one message and returns the response.
 pub async fn send_first(master: &Master, message: AgentMessage) -> Option<MasterMessage> {
     let mut stream = connect(master).await;
-    send_message(&mut stream, VERSION, message).await;
+    send_message(&mut stream, message).await;
     receive(&mut stream).await
 }
 
-async fn send_message(stream: &mut AgentStream, protocol: u16, message: AgentMessage) {
+async fn send_message(stream: &mut AgentStream, message: AgentMessage) {
     // If the master has closed the connection, the next read says so.
-    let _ = stream.send(Bytes::from(message.encode(protocol).unwrap())).await;
+    let _ = stream.send(Bytes::from(message.encode().unwrap())).await;
 }
 
 /// Returns the next message that is no heartbeat, or `None` if the connection was closed.
 pub async fn receive(stream: &mut AgentStream) -> Option<MasterMessage> {
     loop {
-        match receive_any(stream, VERSION).await? {
+        match receive_any(stream).await? {
             MasterMessage::Heartbeat => {}
             message => return Some(message),
         }
     }
 }
 
-async fn receive_any(stream: &mut AgentStream, protocol: u16) -> Option<MasterMessage> {
+async fn receive_any(stream: &mut AgentStream) -> Option<MasterMessage> {
     let frame = tokio::time::timeout(RESPONSE_TIMEOUT, stream.next())
         .await
         .expect("the master sends a message in time");
-    Some(MasterMessage::decode(&frame?.ok()?, protocol).unwrap())
+    Some(MasterMessage::decode(&frame?.ok()?).unwrap())
 }

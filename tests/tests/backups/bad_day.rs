@@ -66,6 +66,7 @@ fn a_wipe_of_a_dead_machine_gives_up_no_volume_that_has_a_backup() -> anyhow::Re
             0,
             &format!("clusterctl agents drain {old} --move-volumes; clusterctl agents resume {old}"),
         )?;
+        wait_until("the copy that stays", || site.run(0, "clusterctl volumes copies | grep /shop/cache"))?;
         site.0.destroy(1)?;
 
         let remove = format!("clusterctl machines remove {new} --machine-is-off --yes --wipe");

@@ -251,7 +251,7 @@ fn a_successful_backup_requests_the_urls_of_its_app_and_of_the_cluster() -> anyh
         let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
         for (listener, (name, path)) in listeners.iter().zip([("db", "/db"), ("all", "/")]) {
             let url = format!("http://{}/ping", listener.local_addr()?);
-            printed(&mut cluster.clusterctl(&["notify", "add", &url, "--name", name, "--backups", path])?)?;
+            printed(&mut cluster.clusterctl(&["alerts", "add", &url, "--name", name, "--backups", path])?)?;
             listener.set_nonblocking(true)?;
             assert!(listener.accept().is_err());
         }

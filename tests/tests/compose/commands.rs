@@ -173,10 +173,10 @@ fn a_run_with_the_token_of_a_group_outlives_its_leader_and_is_never_repeated() -
         let mut cluster = SeparateMachines::new(scratch)?;
         create_image(scratch)?;
         cluster.start()?;
-        for line in ["network enable", "ca init", "policy set / --strict"] {
+        for line in ["network enable", "ca init", "policies set / --strict"] {
             cluster.run(&Vec::from_iter(line.split(' ')))?;
         }
-        let token = cluster.run(&["token", "create", "deploy", "--name", "ci", "--group", "/shop"])?;
+        let token = cluster.run(&["tokens", "create", "deploy", "--name", "ci", "--group", "/shop"])?;
         let mut compose = cluster.clusterctl(&["compose"])?;
         compose.env("CLUSTERCTL_TOKEN", token.lines().next().context("no token")?);
         let gantry = ProjectShell::new(scratch.join("ours"), &compose)?;

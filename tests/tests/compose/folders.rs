@@ -74,7 +74,7 @@ pub(super) fn with_checkout(test: impl FnOnce(Checkout<'_>) -> anyhow::Result<()
         )?;
         let options = DevOptions { runtime: "docker", http: 8080, ..DevOptions::default() };
         let cluster = DevCluster::start(&programs_dir()?, scratch, &options)?;
-        succeeding(&mut cluster.clusterctl(&["policy", "set", "/", "--strict"]))?;
+        succeeding(&mut cluster.clusterctl(&["policies", "set", "/", "--strict"]))?;
         test(Checkout { cluster: &cluster, directory: &scratch.join("shop") })
     })
 }
@@ -204,6 +204,76 @@ fn a_file_that_a_task_keeps_writing_is_replaced_after_its_last_write() -> anyhow
 }
 
 #[test]
+fn an_edit_neither_loses_a_late_write_nor_is_undone_by_it() -> anyhow::Result<()> {
+    with_checkout(|shop| {
+        let declare = |script: &str, replicas: u32| {
+            let command = json!(["sh", "-c", format!("{script}; sleep 1000 & wait")]).to_string();
+            let service = SERVICE.replace("sleep 1000", &command).replace("period: 0s", "period: 20s");
+            let file = format!(
+                "name: shop\nservices: {{app: {{{service}, scale: {replicas}, volumes: ['./data:/d']}}}}"
+            );
+            fs::write(shop.directory.join("compose.yaml"), file)
+        };
+        fs::create_dir_all(shop.directory.join("data"))?;
+        declare("trap 'echo saved >/d/state; exit' TERM", 1)?;
+        shop.here("echo old >data/state; echo old >data/log; git init -q; commit first")?;
+        shop.run("compose up")?;
+        shop.here("echo mine >data/state; commit second")?;
+        shop.refuses("compose up", "--keep-local ./data/state")?;
+        assert_eq!(shop.there("/shop/app", "cat /d/state")?, "saved");
+
+        declare("trap exit TERM; exec 3>>/d/log", 2)?;
+        shop.run("compose up --keep-local data/state")?;
+        shop.here("echo mine >data/log; commit third")?;
+        let said = failing(&mut shop.command("compose up"))?;
+        assert!(said.contains("a task has log open for writing"), "{said}");
+        shop.run("compose stop")?;
+        shop.run("compose up")?;
+        assert_eq!(shop.run("compose exec -T app cat /d/state /d/log")?, "mine\nmine\n");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_container_that_reads_the_input_of_a_loop_fails() -> anyhow::Result<()> {
+    with_checkout(|shop| {
+        fs::create_dir_all(shop.directory)?;
+        let run_in_loop = |command: &str| {
+            let run = shop.command(&format!("run --cpus 0.1 --image gantry-test/shell -- {command}"));
+            let mut script = Command::new("sh");
+            script.args(["-ec", "seq 2 | while read -r line; do \"$@\"; echo $line; done", "sh"]);
+            script.arg(run.get_program()).args(run.get_args());
+            script.envs(run.get_envs().filter_map(|(name, value)| Some((name, value?))));
+            script
+        };
+        assert!(succeeding(&mut run_in_loop("sleep 1"))?.starts_with("1\n2\n"));
+        let said = failing(&mut run_in_loop("cat"))?;
+        assert!(said.contains("input is not passed on"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_service_does_not_go_from_a_host_path_with_data_to_an_empty_one() -> anyhow::Result<()> {
+    with_checkout(|shop| {
+        let disk = tempfile::tempdir_in("/var/tmp")?;
+        let disk = disk.path().display();
+        shop.declare(&[("db", &format!("{disk}/db:/d"))], "")?;
+        shop.run(&format!("policies set /shop --host-path {disk}"))?;
+        shop.run("compose up")?;
+        shop.there("/shop/db", "echo row >/d/f")?;
+
+        shop.declare(&[("db", &format!("{disk}/db2:/d"))], "")?;
+        let said = failing(&mut shop.command("compose up"))?;
+        assert!(said.contains("would start with an empty /d") && said.contains("--start-empty"), "{said}");
+        shop.here(&format!("cp -a {disk}/db {disk}/db2"))?;
+        shop.run("compose up")?;
+        assert_eq!(shop.there("/shop/db", "cat /d/f")?, "row");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_database_that_is_mounted_by_itself_stays_in_the_cluster_too() -> anyhow::Result<()> {
     with_checkout(|shop| {
         shop.declare(&[("app", "./app.db:/app.db")], "")?;
@@ -257,7 +327,7 @@ fn host_paths_keep_a_service_on_the_machine_with_their_data() -> anyhow::Result<
             succeeding(machine.command("sh").args(["-ec", script, &machine.name]))?;
         }
         cluster.start()?;
-        cluster.run(&["policy", "set", "/", "--strict"])?;
+        cluster.run(&["policies", "set", "/", "--strict"])?;
         let up = |more: &str| {
             let mounts = [
                 ("reader", "'/srv/m2:/d:ro'".to_owned()),
@@ -365,7 +435,7 @@ fn postgres_moves_from_compose_to_three_machines_with_two_commands() -> anyhow::
         }
         cluster.start()?;
         cluster.run(&["network", "enable"])?;
-        cluster.run(&["policy", "set", "/", "--strict"])?;
+        cluster.run(&["policies", "set", "/", "--strict"])?;
         let mut up = cluster.clusterctl(&["compose", "up", "--take-over"])?;
         let refusal = failing(up.current_dir(&shop))?;
         assert!(refusal.contains("is using shop_pg") && refusal.contains("is using ./pg"), "{refusal}");

@@ -13,6 +13,22 @@ fn write_project(checkout: &Checkout<'_>, directory: &str) -> anyhow::Result<()>
 }
 
 #[test]
+fn two_directories_outside_git_share_a_project_only_after_it_was_named() -> anyhow::Result<()> {
+    with_checkout(|home| {
+        write_project(&home, "mine/app")?;
+        write_project(&home, "theirs/app")?;
+        home.run("compose -f mine/app/compose.yaml up")?;
+        let said = failing(&mut home.command("compose -f theirs/app/compose.yaml down -v"))?;
+        assert!(said.contains("add `-p app`"), "{said}");
+        home.run("compose -f theirs/app/compose.yaml -p app up -m theirs")?;
+        for owner in ["theirs", "mine"] {
+            home.run(&format!("compose -f {owner}/app/compose.yaml up"))?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn another_repository_with_a_directory_of_the_same_name_changes_nothing() -> anyhow::Result<()> {
     with_checkout(|home| {
         write_project(&home, "shop/docker")?;
@@ -35,6 +51,10 @@ fn another_repository_with_a_directory_of_the_same_name_changes_nothing() -> any
         }
         is_refused("deploy blog/docker/compose.yaml".to_owned())?;
         home.run(&compose("blog", "-p blog up --plan"))?;
+        for other in ["without-git", "shop/admin"] {
+            write_project(&home, &format!("{other}/docker"))?;
+            is_refused(compose(other, "down -v"))?;
+        }
 
         home.here("cd shop; echo >newer; commit third; cd ..; for name in shop blog; do git clone -q --depth 1 file://$PWD/$name ci-$name; done")?;
         home.run(&compose("ci-shop", "up"))?;

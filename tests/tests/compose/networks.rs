@@ -134,7 +134,7 @@ fn networks_names_and_ports_work_on_three_machines() -> anyhow::Result<()> {
         cluster.start()?;
         let client = Client(&|args| cluster.clusterctl(args), scratch);
         client.run("network enable")?;
-        client.run("policy set / --strict")?;
+        client.run("policies set / --strict")?;
         client.deploy_shop(&cluster)?;
         client.reaches("/shop/front", "shop-api-3", "api")?;
         let records = |name: &str| -> anyhow::Result<Vec<String>> {

@@ -17,7 +17,7 @@ use super::{outcome, succeeding};
 use crate::documentation::import_busybox;
 use crate::notifications::stand_in::StandIn;
 
-/// `web` answers with the status in `$STATUS`.
+/// `web` answers with the status in `$STATUS`, and crashes after `$LIFE` seconds.
 const PROJECT: &str = r#"
 x-box: &box {image: gantry-test/box, pull_policy: never, stop_grace_period: 0s}
 services:
@@ -30,7 +30,7 @@ services:
       - -c
       - >
         ${FIRST:-true}; mkdir -p /www/cgi-bin; printf '#!/bin/sh\necho Status: ${STATUS:-200} x; echo\n' >/www/cgi-bin/index.cgi;
-        chmod +x /www/cgi-bin/index.cgi; exec httpd -f -p 8000 -h /www
+        chmod +x /www/cgi-bin/index.cgi; httpd -p 8000 -h /www; sleep ${LIFE:-1000}; exit 3
     restart: always
     depends_on: {migrate: {condition: service_completed_successfully}}
     healthcheck: {test: '${CHECK:-true}', interval: 1s, retries: 2, start_period: 0s, disable: '${UNCHECKED:-false}'}
@@ -90,6 +90,12 @@ const CASES: &[Case] = &[
         failure: Some(("web", "of the requests to /errors/web got an error")),
         last_line: None,
     },
+    Case {
+        project: "later",
+        variables: &[("LIFE", "7"), ("ON_FAILURE", "rollback")],
+        failure: Some(("web", "status 3")),
+        last_line: None,
+    },
 ];
 
 fn visit(project: &str) -> anyhow::Result<u16> {
@@ -113,33 +119,47 @@ impl Site {
         Ok(serde_json::from_str(&succeeding(Command::new("curl").args(["-fsS", &url]))?)?)
     }
 
-    fn play(&self, case: &Case) -> anyhow::Result<()> {
-        let Case { project, variables, failure, last_line } = *case;
-        let up = format!("compose -p {project} up");
-        succeeding(&mut self.run(&up, &[])?)?;
+    fn wait_for_service(&self, project: &str) -> anyhow::Result<()> {
         wait_until("the site", || {
             ensure!(visit(project)? == 200, "it does not serve");
             Ok(())
-        })?;
+        })
+    }
 
+    fn play(&self, case: &Case) -> anyhow::Result<()> {
+        succeeding(&mut self.run(&format!("compose -p {} up", case.project), &[])?)?;
+        self.wait_for_service(case.project)?;
+        self.release(case)?;
+        let Some((service, cause)) = case.failure else { return Ok(()) };
+        self.wait_for_alert(&format!("/{}/{service}", case.project), cause)
+    }
+
+    /// Makes the release of a case while visitors come, and compares what everybody says of it.
+    fn release(&self, case: &Case) -> anyhow::Result<()> {
+        let Case { project, variables, failure, last_line } = *case;
+        let sets = |name| variables.iter().any(|(key, _)| *key == name);
         let is_over = AtomicBool::new(false);
         let visitor = || {
             let mut failed = 0;
             while !is_over.load(Ordering::Relaxed) {
                 failed += usize::from(visit(project).ok() != Some(200));
-                std::thread::sleep(Duration::from_millis(200));
+                std::thread::sleep(Duration::from_millis(if sets("STATUS") { 50 } else { 200 }));
             }
             failed
         };
-        let watch = if project == "errors" { " --watch-visitors 2m" } else { "" };
+        // A crash after the watch comes too late for a plain `up`.
+        let watch = if sets("LIFE") { " --watch-visitors 3m" } else { "" };
+        let up = format!("compose -p {project} up -o json{watch}");
         let (output, failed_visits) = std::thread::scope(|scope| {
             let visitor = scope.spawn(visitor);
-            let output =
-                self.run(&format!("{up} -o json{watch}"), variables).and_then(|mut it| Ok(it.output()?));
+            let output = self.run(&up, variables).and_then(|mut it| Ok(it.output()?));
             is_over.store(true, Ordering::Relaxed);
             (output, visitor.join().unwrap())
         });
-        ensure!(failed_visits == 0 || project == "errors", "{failed_visits} visitors got an error");
+        ensure!(
+            failed_visits == 0 || sets("STATUS") || sets("LIFE"),
+            "{failed_visits} visitors got an error"
+        );
 
         let output = output?;
         let (told, printed): (Value, _) =
@@ -155,7 +175,7 @@ impl Site {
         self.compare(&format!("/{project}"), &told, &format!("/ui/project/{project}"), failure, last_line)
     }
 
-    /// Compares what the CLI has `told` with the three others.
+    /// Compares what the CLI has `told` with `curl` and the web UI. A success has no alert.
     fn compare(
         &self,
         path: &str,
@@ -188,13 +208,53 @@ impl Site {
         let shown = page.split_once(&format!("data-result={}", told["result"])).context(page.clone())?.1;
         let shown = shown.split_once("</section>").unwrap_or_default().0;
         ensure!(shown.contains(&app) && shown.contains(cause), "{shown}");
+        Ok(())
+    }
 
+    fn wait_for_alert(&self, app: &str, cause: &str) -> anyhow::Result<()> {
         wait_until("the alert", || {
             let alerts = self.alerts.at("/");
-            let names_both = |body: &str| body.contains(&app) && body.contains(cause);
+            let names_both = |body: &str| body.contains(app) && body.contains(cause);
             ensure!(alerts.iter().any(|alert| names_both(&alert.body)), "{alerts:?}");
             Ok(())
         })
+    }
+
+    /// Two bad releases in a row, a rollback by hand, and a bad change by `PATCH` with its rollback. Each goes back to the first release.
+    /// The alert of the first failure keeps firing through the others.
+    fn play_history(&self) -> anyhow::Result<()> {
+        let bad = |variables, cause| Case {
+            project: "history",
+            variables,
+            failure: Some(("web", cause)),
+            last_line: None,
+        };
+        self.play(&bad(&[("FIRST", "exit 7")], "status 7"))?;
+        self.release(&bad(&[("STATUS", "500")], "got an error"))?;
+        let printed = outcome(&mut self.run("compose -p history rollback", &[])?)?.1;
+        ensure!(printed.contains("rolls back to release 1"), "{printed}");
+        self.wait_for_service("history")?;
+        let first = self.cluster.app("/history/web")?["args"].take();
+
+        let patch = json!({"args": ["sh", "-c", "exit 8"]}).to_string();
+        let accepted = self.cluster.exchange("PATCH", "/v2/apps/history/web", patch.as_bytes())?.body;
+        let version = serde_json::from_str::<Value>(&accepted)?["version"].take();
+        let told =
+            self.curl(&format!("/history/web?wait=60&version={}", version.as_str().context(accepted)?))?;
+        self.compare(
+            "/history",
+            &told,
+            "/ui/project/history",
+            Some(("/history/web".to_owned(), "status 8")),
+            None,
+        )?;
+        succeeding(&mut self.run("rollback /history/web", &[])?)?;
+        ensure!(self.cluster.app("/history/web")?["args"] == first, "the app has gone back to a bad version");
+
+        let releases = self.cluster.get("/v1/projects/history")?["releases"].take();
+        let failed = releases.as_array().context("no releases")?.iter().rev().map(|it| it["failed"] == true);
+        ensure!(Vec::from_iter(failed) == [false, true, true, false, true, false], "{releases:#}");
+        Ok(())
     }
 
     /// `up` refuses a missing image before any release, so this is a plain app.
@@ -210,7 +270,8 @@ impl Site {
         let output = deploy(&format!("{}/missing:1", self.cluster.at.http))?;
         ensure!(!output.status.success(), "{output:?}");
         let failure = Some(("/image".to_owned(), "cannot pull image"));
-        self.compare("/image", &serde_json::from_slice(&output.stdout)?, "/ui/app/image", failure, None)
+        self.compare("/image", &serde_json::from_slice(&output.stdout)?, "/ui/app/image", failure, None)?;
+        self.wait_for_alert("/image", "cannot pull image")
     }
 }
 
@@ -235,7 +296,10 @@ fn curl_the_cli_the_ui_and_the_alerts_agree_on_each_release() -> anyhow::Result<
         let site = &site;
         let failures = std::thread::scope(|scope| {
             let cases = CASES.iter().map(|case| scope.spawn(move || site.play(case).context(case.project)));
-            let all = Vec::from_iter(cases.chain([scope.spawn(|| site.miss_image())]));
+            let all = Vec::from_iter(cases.chain([
+                scope.spawn(|| site.miss_image()),
+                scope.spawn(|| site.play_history().context("history")),
+            ]));
             Vec::from_iter(
                 all.into_iter()
                     .filter_map(|case| case.join().unwrap().err())

@@ -50,7 +50,7 @@ fn a_container_keeps_its_files_through_crashes_and_without_master_agent_or_docke
             |count: &str| wait_for(count, || Ok(fs::read_to_string(out.join("count"))?.trim() == count));
         let task = || anyhow::Ok(cluster.get("/v2/tasks?extensions=true")?["tasks"][0].clone());
 
-        succeeding(&mut command("policy set / --strict --host-path /srv/other")?)?;
+        succeeding(&mut command("policies set / --strict --host-path /srv/other")?)?;
         assert!(failing(&mut command("compose up")?)?.contains("--grant"));
         succeeding(&mut command("compose up --grant")?)?;
         assert_eq!(

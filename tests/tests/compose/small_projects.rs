@@ -154,7 +154,7 @@ fn a_refused_project_changes_nothing_and_says_how_to_get_it_accepted() -> anyhow
             command.current_dir(&shop);
             command
         };
-        succeeding(&mut command("policy set / --strict"))?;
+        succeeding(&mut command("policies set / --strict"))?;
         let refusal = failing(&mut command("compose up"))?;
         let allowing = "policies set /shop --docker-parameter cap-add --host-path '/srv/b' --privileged yes";
         for part in ["compose.yaml:2: services.a: ", "compose.yaml:3: services.b: ", allowing] {

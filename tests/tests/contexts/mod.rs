@@ -32,7 +32,7 @@ fn assert_fails(result: anyhow::Result<String>, reason: &str) {
 fn start(setup: &mut DevSetup) -> anyhow::Result<DevCluster> {
     setup.options.is_protected = true;
     let cluster = setup.start()?;
-    let shared = output_of(&mut cluster.clusterctl_as_owner(&["context", "share", "admin"]))?;
+    let shared = output_of(&mut cluster.clusterctl_as_owner(&["contexts", "share", "admin"]))?;
     output_of(script(setup.dir.path(), "clusterctl contexts import prod <<<$SHARED").env("SHARED", shared))?;
     Ok(cluster)
 }
@@ -72,9 +72,12 @@ fn a_flag_comes_before_a_variable_a_compose_file_and_the_current_context() -> an
     sh(
         "clusterctl contexts rename dead gone; clusterctl contexts | grep 'gone  *[*]'; clusterctl contexts rename gone dead",
     )?;
-    for verb in
-        ["context import", "--context prod notify add", "--context prod secret put a", "--context prod login"]
-    {
+    for verb in [
+        "contexts import",
+        "--context prod alerts add",
+        "--context prod secrets put a",
+        "--context prod login",
+    ] {
         assert_fails(sh(&format!("head -c 2G /dev/zero | clusterctl {verb}")), "larger than 16 MiB");
     }
     assert_fails(sh("clusterctl compose ls"), "revoked");
@@ -85,7 +88,7 @@ fn a_flag_comes_before_a_variable_a_compose_file_and_the_current_context() -> an
     assert_fails(sh("CLUSTERCTL_CONTEXT= clusterctl compose ls"), "the name of a context");
     sh("CLUSTERCTL_CONTEXT=dead clusterctl compose ls --context prod")?;
     assert_fails(sh("CLUSTERCTL_MASTER=$URL clusterctl compose ls"), "that you trust");
-    sh("CLUSTERCTL_MASTER=$URL clusterctl --context prod token create view >token")?;
+    sh("CLUSTERCTL_MASTER=$URL clusterctl --context prod tokens create view >token")?;
 
     // A login without a context works as ever, and a context takes it over.
     sh("F=$(clusterctl --context prod ca show | sed -n 's/^fingerprint //p'); clusterctl ca trust $URL --fingerprint $F

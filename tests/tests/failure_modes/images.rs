@@ -79,6 +79,7 @@ fn replacements_and_rollbacks_run_the_image_that_their_version_ran() -> anyhow::
     ensure!(is_ok, "{printed}");
     let (third, image) = only_task(&cluster, &second)?;
     assert_eq!(image, newer_id);
+    let newer_version = cluster.app("/shop")?["version"].take();
     let (is_ok, printed) = clusterctl(&cluster, &["rollback", "/shop"])?;
     ensure!(
         is_ok && printed.contains(&format!("-> {:.19}", good_id.as_str().unwrap_or_default())),
@@ -91,7 +92,8 @@ fn replacements_and_rollbacks_run_the_image_that_their_version_ran() -> anyhow::
     wait_until("the image to be unused", || {
         docker_request(&docker::socket(), "DELETE", &format!("/images/{}", newer.0))
     })?;
-    let (is_ok, printed) = clusterctl(&cluster, &["rollback", "/shop"])?;
+    let (is_ok, printed) =
+        clusterctl(&cluster, &["rollback", "/shop", newer_version.as_str().unwrap_or_default()])?;
     let missing = format!("the image {:.19} that this version ran", newer_id.as_str().unwrap_or_default());
     ensure!(!is_ok && printed.contains(&missing), "{printed}");
     Ok(())

@@ -5,6 +5,7 @@ mod autoscaling;
 mod browsing;
 mod caddy;
 pub mod front_proxy;
+mod in_a_browser;
 mod load;
 mod masters;
 mod one_machine;

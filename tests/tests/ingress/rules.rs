@@ -76,9 +76,10 @@ fn passwords_maintenance_and_pages_change_without_a_restart() -> anyhow::Result<
     // The strict policy would run the task as a user who may not reach the program.
     cluster.request_ok("DELETE", "/v1/policies", &Value::Null)?;
     let secret = format!("{APP_GROUP}/USERS");
-    run(&format!("secret put {secret}"), USER)?;
+    run(&format!("secrets put {secret}"), USER)?;
     let mut app = shop("inside", 1)?;
     app["routes"][0]["basicAuth"] = json!({"secret": secret});
+    app["routes"][0]["httpOnly"] = true.into();
     deploy(&cluster, &app)?;
     let task =
         || anyhow::Ok(cluster.get("/v2/tasks")?["tasks"][0]["id"].as_str().context("no task")?.to_owned());
@@ -86,36 +87,36 @@ fn passwords_maintenance_and_pages_change_without_a_restart() -> anyhow::Result<
     expect(http, HOST, &[], 401, "www-authenticate")?;
     expect(http, HOST, &[LOGIN], 200, "inside")?;
 
-    run(&format!("maintenance {APP_GROUP} on --allow 127.0.0.2"), "")?;
+    run(&format!("maintenance-mode enable {APP_GROUP} --allow 127.0.0.2"), "")?;
     expect(http, HOST, &[LOGIN], 503, "Down for maintenance")?;
     expect(http, HOST, &[LOGIN, "--interface", "127.0.0.2"], 200, "inside")?;
     for wrong in [
-        &format!("maintenance {APP_GROUP}/shop off"),
-        "maintenance /nothing on",
-        "maintenance / on --allow me",
+        &format!("maintenance-mode disable {APP_GROUP}/shop"),
+        "maintenance-mode enable /nothing",
+        "maintenance-mode enable / --allow me",
     ] {
         ensure!(run(wrong, "").is_err(), "{wrong}");
     }
-    run(&format!("maintenance {APP_GROUP} on --page input.yaml"), "back at noon")?;
+    run(&format!("maintenance-mode enable {APP_GROUP} --page input.yaml"), "back at noon")?;
     expect(http, HOST, &[], 503, "back at noon")?;
-    run(&format!("maintenance {APP_GROUP} on --allow 127.0.0.3"), "")?;
+    run(&format!("maintenance-mode enable {APP_GROUP} --allow 127.0.0.3"), "")?;
     expect(http, HOST, &[LOGIN, "--interface", "127.0.0.3"], 200, "inside")?;
     expect(http, HOST, &[], 503, "back at noon")?;
     ensure!(run("status", "")?.contains(&format!("under maintenance: /{APP_GROUP};")));
-    run(&format!("maintenance {APP_GROUP} off"), "")?;
+    run(&format!("maintenance-mode disable {APP_GROUP}"), "")?;
     ensure!(!run("status", "")?.contains("under maintenance"));
     expect(http, HOST, &[LOGIN], 200, "inside")?;
 
-    run("error-page / input.yaml", "sorry, {{status}}")?;
+    run("error-pages set / input.yaml", "sorry, {{status}}")?;
     let refusal =
-        run(&format!("secret put {secret}"), &USER.replace('$', "$$")).err().context("it is saved")?;
+        run(&format!("secrets put {secret}"), &USER.replace('$', "$$")).err().context("it is saved")?;
     ensure!(refusal.to_string().contains("instead of $$"), "{refusal}");
     expect(http, HOST, &[LOGIN], 200, "inside")?;
-    let in_utf_16: String = USER.replace("ann", "bob").chars().flat_map(|letter| [letter, '\0']).collect();
-    run(&format!("secret put {secret}"), &in_utf_16)?;
+    let from_windows = format!("\u{feff}{}\r\n", USER.replace("ann", "bob"));
+    run(&format!("secrets put {secret}"), &from_windows)?;
     expect(http, HOST, &["-ubob:open sesame"], 200, "inside")?;
     expect(http, HOST, &[LOGIN], 401, "sorry, 401")?;
-    run(&format!("secret remove {secret}"), "")?;
+    run(&format!("secrets remove {secret}"), "")?;
     expect(http, HOST, &["-ubob:open sesame"], 503, "sorry, 503")?;
     ensure!(run("routes", "")?.contains("its passwords are missing"));
     assert_eq!(task()?, before);
@@ -130,7 +131,11 @@ fn oauth2_proxy_decides_who_gets_in_and_nobody_does_without_it() -> anyhow::Resu
     let agent = IngressAgent::new(&cluster)?;
     let _daemon = agent.start(&[])?;
     let auth = json!({"url": "http://login/", "copyHeaders": ["X-Auth-Request-User"]});
-    deploy_site(&cluster, "site", json!({"routes": [{"host": "site.test", "forwardAuth": auth}]}))?;
+    deploy_site(
+        &cluster,
+        "site",
+        json!({"routes": [{"host": "site.test", "forwardAuth": auth, "httpOnly": true}]}),
+    )?;
     expect(agent.http, "site.test", &[], 500, "try again")?;
 
     // Users sign in with its own form, so it never calls the provider.

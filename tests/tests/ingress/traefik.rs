@@ -62,7 +62,7 @@ cors.headers.addVaryHeader=true
 api.chain.middlewares=cors,basic
 both.chain.middlewares=near,basic,strip";
 
-/// A URL, further arguments of curl, and the status.
+/// A URL, further arguments of curl, and the status. Routes with a login are visited over HTTPS, since the ingress redirects them.
 const VISITS: &[(&str, &[&str], u16)] = &[
     ("http://www.test/a%20b?c=d", &[], 301),
     ("https://www.test/", &["-d", "x"], 308),
@@ -71,17 +71,17 @@ const VISITS: &[(&str, &[&str], u16)] = &[
     ("http://secure.test/a?b", &[], 302),
     ("https://secure.test/a?b", &[], 200),
     ("http://always.test/", &[], 301),
-    ("http://basic.test/", &[], 401),
-    ("http://basic.test/", &["-uann:wrong"], 401),
-    ("http://basic.test/", &[LOGIN], 200),
-    ("http://basic.test/", &["-ubob:open sesame"], 200),
+    ("https://basic.test/", &[], 401),
+    ("https://basic.test/", &["-uann:wrong"], 401),
+    ("https://basic.test/", &[LOGIN], 200),
+    ("https://basic.test/", &["-ubob:open sesame"], 200),
     ("https://basic.test/", &["-usha:open sesame"], 200),
-    ("http://named.test/", &[], 401),
-    ("http://named.test/", &[LOGIN, "-HX-User: eve"], 200),
-    ("http://pass.test/a", &["-HRemote-User: eve", "-HRemote-Groups: admin", "-d", "x"], 200),
+    ("https://named.test/", &[], 401),
+    ("https://named.test/", &[LOGIN, "-HX-User: eve"], 200),
+    ("https://pass.test/a", &["-HRemote-User: eve", "-HRemote-Groups: admin", "-d", "x"], 200),
     ("https://deny.test/a?b", &["-HCookie: a=1", "-HX-Forwarded-Uri: /open", "-d", "x"], 403),
-    ("http://away.test/", &[], 302),
-    ("http://down.test/", &[], 500),
+    ("https://away.test/", &[], 302),
+    ("https://down.test/", &[], 500),
     ("http://near.test/", &[], 200),
     ("http://far.test/", &["-HX-Forwarded-For: 10.0.0.1"], 403),
     ("http://edit.test/", &["-HX-Stage: live"], 200),
@@ -96,23 +96,23 @@ const VISITS: &[(&str, &[&str], u16)] = &[
     ("http://pack.test/", &[], 200),
     ("http://small.test/", &["-d", "abc"], 200),
     ("http://small.test/", &["-d", "abcd"], 413),
-    ("http://both.test/a/x", &[], 401),
-    ("http://both.test/a/x", &[LOGIN], 200),
+    ("https://both.test/a/x", &[], 401),
+    ("https://both.test/a/x", &[LOGIN], 200),
     (
-        "http://api.test/",
+        "https://api.test/",
         &["-XOPTIONS", "-HOrigin: http://b.test", "-HAccess-Control-Request-Method: PUT"],
         200,
     ),
     (
-        "http://api.test/",
+        "https://api.test/",
         &["-XOPTIONS", "-HOrigin: http://c.test", "-HAccess-Control-Request-Method: PUT"],
         200,
     ),
-    ("http://api.test/", &["-HOrigin: http://b.test"], 401),
-    ("http://api.test/", &["-HOrigin: http://b.test", LOGIN], 200),
+    ("https://api.test/", &["-HOrigin: http://b.test"], 401),
+    ("https://api.test/", &["-HOrigin: http://b.test", LOGIN], 200),
     ("http://tls.test/", &[], 200),
-    ("http://near.test/admin", &[], 401),
-    ("http://near.test/x/..//%61dmin", &[], 401),
+    ("https://near.test/admin", &[], 401),
+    ("https://near.test/x/..//%61dmin", &[], 401),
     ("http://near.test/admin/../x//y", &[], 200),
 ];
 
@@ -286,7 +286,7 @@ fn a_service_that_an_entry_point_of_traefik_protects_is_not_on_the_load_balancer
             anyhow::Ok(fetch(([127, 0, 0, 1], port).into(), &format!("http://{host}.test/hosts"), args)?.0)
         };
         run("compose -p edge --profile edge up --grant")?;
-        run("policy set /staff --reachable-from /edge")?;
+        run("policies set /staff --reachable-from /edge")?;
         run("compose -p staff --profile staff up")?;
         for (port, host, args, expected) in [
             (80, "open", &[][..], 200),

@@ -37,9 +37,13 @@ fn errors_behind_a_passing_check_are_a_problem_whose_advice_ends_them() -> anyho
         let is_it = |problem: &&Value| problem["reason"].to_string().contains("requests get an error");
         anyhow::Ok(problems.as_array().into_iter().flatten().find(is_it).cloned())
     };
-    let problem = wait_until("the problem", || visit()?.context("there is none"))?;
-    let advice = problem["reason"].as_str().and_then(|reason| reason.split('`').nth(1));
-    let words = Vec::from_iter(advice.with_context(|| problem.to_string())?.split(' '));
+    // The leader records the release's failure a moment after the errors have become a problem.
+    let advice = wait_until("the problem with its advice", || {
+        let problem = visit()?.context("there is none")?;
+        let advice = problem["reason"].as_str().and_then(|reason| reason.split('`').nth(1));
+        Ok(advice.with_context(|| problem.to_string())?.to_owned())
+    })?;
+    let words = Vec::from_iter(advice.split(' '));
     assert_eq!(words[..2], ["clusterctl", "rollback"]);
     output_of(&mut cluster.clusterctl(&words[1..])?)?;
     agent.wait_for_answer("good")?;

@@ -4,6 +4,7 @@ mod bad_day;
 mod front_door;
 mod installed;
 mod memory;
+mod outsiders;
 
 use std::process::Command;
 

@@ -5,12 +5,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use base::ids::AgentId;
-use diagnosis::measured::master_status::{MasterRole, MasterStatus};
 use gantry_tests::in_process::{TestMasters, options, poll_until, request, with_timeout};
 use harness::free_address;
 use scheduler::master::{Master, MasterSetup, MasterStart};
 use serde_json::Value;
-use state::{Command, FeatureLevel, MasterInfo};
+use state::{Command, FeatureLevel};
 use tokio::net::UdpSocket;
 
 #[tokio::test]
@@ -35,41 +34,6 @@ async fn a_joining_master_answers_that_there_is_no_leader() {
         _ = Master::start(setup) => panic!("there is no master to join"),
         () = with_timeout("the master answers", requests) => {}
     }
-}
-
-#[tokio::test]
-async fn a_master_starts_with_the_disk_of_a_release_for_a_single_master() {
-    let dir = tempfile::tempdir().unwrap();
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/fixtures/master-v1/raft.redb");
-    std::fs::copy(fixture, dir.path().join("raft.redb")).unwrap();
-    let mut masters = TestMasters::of(3);
-    masters.start(0, dir, MasterStart::Existing).await;
-    let own = masters[0].cluster().options.rpc;
-    let has_own_address = |info: &MasterInfo| info.name == "m1" && info.rpc == own;
-    let list = masters.wait_for_members(|list| list.iter().all(|master| master.info.is_some())).await;
-    assert_eq!(list.len(), 1, "{list:?}");
-    assert!(list[0].info.as_ref().is_some_and(has_own_address), "{list:?}");
-    let cluster_id = masters[0].cluster().state().cluster_id;
-    assert_eq!(cluster_id.to_string(), "cce630a6-31fa-42b7-9b21-f63fee0aa2ef");
-    for index in 1..3 {
-        let join = masters.join();
-        masters.start(index, tempfile::tempdir().unwrap(), join).await;
-    }
-    let voters =
-        |list: &[MasterStatus]| list.iter().filter(|master| master.role == MasterRole::Voter).count();
-    masters.wait_for_members(|list| voters(list) == 3).await;
-    // After a crash of the first master, the others still have its state and accept changes.
-    masters.crash(0);
-    let leader = masters.leader().await;
-    masters.store_app(leader, "/new").await;
-    for index in 1..3 {
-        assert_eq!(masters[index].cluster().state().cluster_id, cluster_id);
-        masters.wait_for_app(index, "/new").await;
-        for number in 0..12 {
-            masters.wait_for_app(index, &format!("/old/{number}")).await;
-        }
-    }
-    masters.stop().await;
 }
 
 /// Returns a copy of a master's data directory among the fixtures.

@@ -91,6 +91,8 @@ fn traces(mut shell: Command) -> anyhow::Result<String> {
     Ok(all
         .lines()
         .filter(|line| line.contains("gantry") || line.contains("10.208."))
+        // The firewall does not belong to the network.
+        .filter(|line| !line.contains("gantry-access-"))
         .collect::<Vec<_>>()
         .join("\n"))
 }

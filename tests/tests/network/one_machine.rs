@@ -3,6 +3,7 @@
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
+use std::process::Stdio;
 
 use gantry_tests::{in_namespace, start_engine};
 use harness::{DevCluster, DevOptions};
@@ -48,7 +49,7 @@ fn dev_gives_short_names_and_service_addresses_keeps_groups_apart_and_leaves_not
 
         let blog = format!("{}:5432", address_of(&cluster, "/blog/db")?);
         assert!(ask(&cluster, "/shop/web", &blog).is_err());
-        output(&mut cluster.clusterctl(&["policy", "set", "/blog", "--reachable-from", "/shop"]))?;
+        output(&mut cluster.clusterctl(&["policies", "set", "/blog", "--reachable-from", "/shop"]))?;
         assert_eq!(wait_until("the policy", || ask(&cluster, "/shop/web", &blog))?, "/blog/db");
 
         deploy(&cluster, &[service("/cache", "cache")?])?;
@@ -68,6 +69,45 @@ fn dev_gives_short_names_and_service_addresses_keeps_groups_apart_and_leaves_not
 }
 
 #[test]
+fn a_task_outside_the_cluster_network_has_the_rights_of_its_group() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        build_image(&[])?;
+        let cluster = start(scratch)?;
+        deploy(&cluster, &[server("/shop/db"), service("/shop/cache", "cache")?])?;
+        let db = format!("{}:5432", address_of(&cluster, "/shop/db")?);
+        let cache = format!("127.0.0.1:{}", cluster.app("/shop/cache")?["tasks"][0]["ports"][0]);
+
+        let docker = json!({"image": IMAGE});
+        let callers = [
+            json!({"env": {"PATH": programs_dir()?}}),
+            json!({"docker": docker, "networks": [{"mode": "host"}]}),
+            json!({"docker": docker, "networks": [{"mode": "container/bridge"}]}),
+        ];
+        // Each asks as soon as it has started.
+        let call = |group: &str, caller: &Value, address: &str| {
+            let mut run = caller.clone();
+            match run.get("docker") {
+                Some(_) => run["args"] = json!(["peer", "ask", address]),
+                None => run["cmd"] = format!("peer ask {address}").into(),
+            }
+            (run["cpus"], run["mem"], run["disk"]) = (0.1.into(), 32.into(), 0.into());
+            let file = scratch.join("call.json");
+            std::fs::write(&file, json!({"id": format!("{group}.call"), "run": run}).to_string())?;
+            output(cluster.clusterctl(&["run"]).arg(file).stdin(Stdio::null()))
+        };
+        for caller in &callers {
+            assert!(call("shop", caller, &db)?.contains("/shop/db"), "{caller:?}");
+            let refusal = call("research", caller, &db).expect_err("it has connected").to_string();
+            assert!(refusal.contains("timed out"), "{caller:?}: {refusal}");
+        }
+        assert!(call("research", &callers[1], &cache)?.contains("/shop/cache"));
+        output(&mut cluster.clusterctl(&["policies", "set", "/shop", "--reachable-from", "/research"]))?;
+        callers.iter().try_for_each(|caller| call("research", caller, &db).map(drop))
+    })
+}
+
+#[test]
 fn dev_that_cannot_set_up_the_machine_gives_short_names_on_docker_networks() -> anyhow::Result<()> {
     in_namespace(|scratch| {
         let _engine = start_engine(scratch)?;
@@ -76,7 +116,7 @@ fn dev_that_cannot_set_up_the_machine_gives_short_names_on_docker_networks() -> 
         let _other_cluster = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name("gantry-network")?)?;
         let cluster = start(scratch)?;
         deploy_groups(&cluster)?;
-        assert!(!traces(Command::new("sh"))?.contains("table"));
+        assert!(!traces(Command::new("sh"))?.contains("table ip gantry"));
         drop(cluster);
         assert_eq!(traces(Command::new("sh"))?, "");
         Ok(())

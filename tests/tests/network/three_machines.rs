@@ -164,7 +164,11 @@ fn a_service_address_fails_no_connection_in_an_update_or_without_agents_and_mast
         cluster.run(&["restart", "/api"])?;
         let (replaced_at, tasks) = (Instant::now(), cluster.running_tasks()?);
         let is_current = |answer: &String| tasks.iter().any(|task| answer.ends_with(task));
-        wait_for("UDP to follow", || Ok(answers("udp")?.last().is_some_and(is_current)))?;
+        wait_until("UDP to follow", || {
+            let last = answers("udp")?.pop();
+            anyhow::ensure!(last.as_ref().is_some_and(is_current), "the last answer is {last:?}");
+            Ok(())
+        })?;
         assert!(replaced_at.elapsed() < Duration::from_secs(5));
 
         cluster.machines.iter_mut().for_each(|machine| (machine.master, machine.agent) = (None, None));

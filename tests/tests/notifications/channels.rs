@@ -22,7 +22,7 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
     let image = TestImage::serving(8080, "notifications")?;
     let cluster = AlertCluster::start(1, "auto")?;
     let receiver = StandIn::start()?;
-    let add = |rest: &str| cluster.run(&format!("notify add http://{}/{rest}", receiver.address));
+    let add = |rest: &str| cluster.run(&format!("alerts add http://{}/{rest}", receiver.address));
     for rest in [
         "hangs --name hangs",
         "moved/SECRET --name moved",
@@ -44,7 +44,7 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
     }
     // Only the failure of a job that starts by itself is a problem.
     cluster.request_ok("POST", "/v1/jobs/bad/schedules", &json!({"id": "rare", "cron": "0 0 29 2 *"}))?;
-    cluster.run("notify silence bad --for 1h")?;
+    cluster.run("alerts silence bad --for 1h")?;
     for id in ["bad", "shop.good"] {
         cluster.request_ok("POST", &format!("/v1/jobs/{id}/runs"), &json!({}))?;
     }
@@ -59,9 +59,9 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
 
     assert_refused(add("SECRET --kind slack"), "already");
     assert_refused(add("SECRET --job missing"), "no job");
-    assert_refused(cluster.run("notify add ftp://127.0.0.1/SECRET"), "https://");
-    assert_refused(cluster.run("notify silence /shpo"), "No app");
-    assert_refused(cluster.run("notify test moved"), "307");
+    assert_refused(cluster.run("alerts add ftp://127.0.0.1/SECRET"), "https://");
+    assert_refused(cluster.run("alerts silence /shpo"), "No app");
+    assert_refused(cluster.run("alerts test moved"), "307");
     let problems = cluster.problems()?;
     assert!(problems.contains("alerts test moved"), "{problems}");
 
@@ -70,18 +70,18 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
         "ca trust {https} --fingerprint {}",
         cluster.get("/v1/ca")?["fingerprint"].as_str().context("no CA")?
     ))?;
-    let token = cluster.run("token create deploy --name shop --group /shop")?;
+    let token = cluster.run("tokens create deploy --name shop --group /shop")?;
     let as_shop =
         |line: &str| cluster.run_with(line, &[("CLUSTERCTL_MASTER", &https), ("CLUSTERCTL_TOKEN", &token)]);
     // The silence would drop these.
     receiver.wait_for("/shop.good", "")?;
     receiver.wait_for("/shop", "job /shop/good has succeeded")?;
     receiver.wait_for("/shop", "/shop/good was released")?;
-    as_shop("notify silence shop/good --for 1s")?;
-    assert_refused(as_shop("notify silence agent-1"), "whole cluster");
-    assert_refused(as_shop("notify silence /"), "whole cluster");
-    assert_refused(as_shop("notify remove webhook"), "admin");
-    let list = as_shop("notify list")?;
+    as_shop("alerts silence shop/good --for 1s")?;
+    assert_refused(as_shop("alerts silence agent-1"), "whole cluster");
+    assert_refused(as_shop("alerts silence /"), "whole cluster");
+    assert_refused(as_shop("alerts remove webhook"), "admin");
+    let list = as_shop("alerts list")?;
     assert!(list.contains("webhook") && !list.contains("slack") && !list.contains("/bad"), "{list}");
 
     receiver.wait_for("/slack", "&lt;!channel&gt;")?;
@@ -132,9 +132,9 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
         events.iter().map(|event| &*event.kind).filter(|kind| *kind != "problem").collect();
     kinds.dedup();
     assert!(kinds.ends_with(&["scale", "crash", "deployment"]), "{events:?}");
-    cluster.run("notify unsilence bad")?;
-    cluster.run("notify remove moved")?;
-    let list = cluster.run("notify list")?;
+    cluster.run("alerts unsilence bad")?;
+    cluster.run("alerts remove moved")?;
+    let list = cluster.run("alerts list")?;
     assert!(!list.contains("moved") && !list.contains("silenced"), "{list}");
     Ok(())
 }

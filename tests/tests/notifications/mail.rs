@@ -74,10 +74,10 @@ fn values<'a>(lines: &'a [String], prefix: &str) -> Vec<&'a str> {
 fn a_slow_server_with_a_self_signed_certificate_gets_the_pasted_password_only_over_tls() -> anyhow::Result<()>
 {
     let lines = received(&["plain 0 250", "starttls 11 250", "starttls 0 250"], |cluster, server| {
-        cluster.run(&format!("notify add smtp://{server}"))?;
-        assert!(cluster.run("notify test email").unwrap_err().to_string().contains("STARTTLS"));
-        cluster.run("notify test email")?;
-        cluster.run("notify test email").map(drop)
+        cluster.run(&format!("alerts add smtp://{server}"))?;
+        assert!(cluster.run("alerts test email").unwrap_err().to_string().contains("STARTTLS"));
+        cluster.run("alerts test email")?;
+        cluster.run("alerts test email").map(drop)
     })?;
     assert_eq!(values(&lines, "AUTH PLAIN "), ["AG9wcwA0Mi9hI2I="; 2]);
     let (name, ids) = (values(&lines, "EHLO ")[0], values(&lines, "Message-ID: "));
@@ -89,7 +89,7 @@ fn a_slow_server_with_a_self_signed_certificate_gets_the_pasted_password_only_ov
 #[test]
 fn a_repeated_mail_keeps_its_id() -> anyhow::Result<()> {
     let lines = received(&["tls 0 451", "tls 0 250"], |cluster, server| {
-        cluster.run(&format!("notify add smtps://{server} --releases --after 1h"))?;
+        cluster.run(&format!("alerts add smtps://{server} --releases --after 1h"))?;
         let file = cluster.base.path("app.json");
         std::fs::write(&file, r#"{"id": "/web", "cmd": "work", "cpus": 0.01, "mem": 32}"#)?;
         cluster.run(&format!("deploy {}", file.display())).map(drop)

@@ -52,12 +52,12 @@ impl AlertCluster {
                 "--join",
                 &self.base.at.rpc.to_string(),
                 "--token",
-                &self.run("token create master")?,
+                &self.run("tokens create master")?,
             ]),
         };
         let mut master = Daemon::start(&mut command, &dir.with_extension("log"))?;
         master.wait_until("the master", || self.get("/v1/ca"))?;
-        let token = master.wait_until("a token", || self.run("token create agent"))?;
+        let token = master.wait_until("a token", || self.run("tokens create agent"))?;
         let args = ["--no-resolver", "--gc-disk-headroom", "0", "--token", &token];
         Ok([master, self.base.agent_with(&name, self.runtime, &args)?])
     }

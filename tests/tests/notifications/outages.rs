@@ -30,7 +30,7 @@ fn a_dead_machine_with_20_apps_is_one_message_and_one_all_clear_across_leaders()
         format!("http://{}/discord --kind discord --group /shop", chats.address),
         format!("http://{}/other --group /other", chats.address),
     ] {
-        cluster.run(&format!("notify add {channel} --after {delay}s"))?;
+        cluster.run(&format!("alerts add {channel} --after {delay}s"))?;
     }
     for number in 0..20 {
         cluster.create_app(&app(&format!("/shop/app-{number}"), "web", "agent-2"))?;
@@ -73,7 +73,7 @@ fn a_dead_machine_with_20_apps_is_one_message_and_one_all_clear_across_leaders()
         );
     }
     assert_eq!(["/slack", "/discord", "/other"].map(|path| chats.at(path).len()), [2, 2, 0]);
-    cluster.run("notify test alertmanager")?;
+    cluster.run("alerts test alertmanager")?;
     assert_eq!(real.alerts()?, ["alertmanager"]);
     Ok(())
 }
@@ -83,7 +83,7 @@ fn pings_stop_without_a_quorum_and_resume_with_it() -> anyhow::Result<()> {
     let mut cluster = AlertCluster::start(3, "hollow")?;
     let monitor = StandIn::start()?;
     cluster.run(&format!(
-        "notify add http://ann:p%40ss@{}/ping?up --kind heartbeat --after 1s",
+        "alerts add http://ann:p%40ss@{}/ping?up --kind heartbeat --after 1s",
         monitor.address
     ))?;
     assert_eq!(monitor.wait_for("/ping?up", "")?.headers["authorization"], "Basic YW5uOnBAc3M=");
@@ -121,7 +121,7 @@ fn ordinary_releases_and_drains_send_nothing() -> anyhow::Result<()> {
     let image = TestImage::serving(8080, "quiet")?;
     let cluster = AlertCluster::start(3, "docker")?;
     let receiver = StandIn::start()?;
-    cluster.run(&format!("notify add http://{}/all", receiver.address))?;
+    cluster.run(&format!("alerts add http://{}/all", receiver.address))?;
     let mut web = app("/web", &image.0, ".*");
     web["container"]["portMappings"] = json!([{"containerPort": 8080, "hostPort": 0}]);
     web["healthChecks"] =
@@ -139,7 +139,7 @@ fn ordinary_releases_and_drains_send_nothing() -> anyhow::Result<()> {
         sleep(Duration::from_secs(20));
         assert!(receiver.at("/all").is_empty(), "{:?}", receiver.at("/all"));
     }
-    cluster.run("notify test webhook")?;
+    cluster.run("alerts test webhook")?;
     assert_eq!(receiver.at("/all").len(), 1);
     Ok(())
 }

@@ -59,7 +59,7 @@ fn a_detached_array_is_collected_without_its_machine_and_within_its_budget() -> 
     assert_eq!([read("both/index-0/out")?, read("both/index-1/out")?], ["first\n", "second\n"]);
     ensure!(fs::metadata(cluster.path("both/index-0/out"))?.modified()? > std::time::UNIX_EPOCH);
 
-    run(0, "policy set /lab --max-results 1")?;
+    run(0, "policies set /lab --max-results 1")?;
     run(0, &format!("{start} lab.large -- ! yes | head -c 2000000 > out"))?;
     for line in ["attach lab.large", "runs lab.large"] {
         ensure!(run(0, line)?.contains("results were not saved"), "{line}");
@@ -67,7 +67,7 @@ fn a_detached_array_is_collected_without_its_machine_and_within_its_budget() -> 
     wait_for("a problem", || Ok(cluster.get("/v1/status")?.to_string().contains("/lab has no room")))?;
     ensure!(run(0, "collect lab.large out")?.contains("results were not saved"));
     assert_eq!(read("out")?.len(), 2_000_000);
-    run(0, "policy set /lab --max-results 0")?;
+    run(0, "policies set /lab --max-results 0")?;
     ensure!(run(1, &format!("{start} lab.more -- true"))?.contains("/lab has no room"));
     ensure!(cluster.get("/v1/jobs/other.one/results")?["refusal"].is_null());
 

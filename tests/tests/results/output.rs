@@ -59,7 +59,7 @@ fn output_beyond_the_budget_comes_from_the_agent_and_is_then_reported_as_missing
     cluster.agent_args.push("--gc-disk-headroom=0".to_owned());
     let _programs = cluster.start("process")?;
     let run = |code, line: &str| expect(cluster.clusterctl(&words(line))?, cluster.dir.path(), code);
-    run(0, "policy set /lab --max-results 21")?;
+    run(0, "policies set /lab --max-results 21")?;
     run(
         0,
         &format!("run --no-wait --name lab.rows --cpus 0.5 --collect out -- ! echo result > out; {PRINTER}"),

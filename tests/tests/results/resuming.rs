@@ -47,7 +47,7 @@ fn a_run_keeps_all_its_work_through_an_eviction_and_a_stop() -> anyhow::Result<(
     wait_for_output("night", "step 2")?;
     run(0, "stop night")?;
     ensure!(run(143, "attach night")?.contains("clusterctl run --job night --resume"));
-    run(0, "collect night --to stopped")?;
+    run(1, "collect night --to stopped")?;
     assert_eq!(read("stopped/stdout.attempt-1")? + &read("stopped/stdout")?, "step 1\nstep 2\n");
     run(0, "run --job night --resume")?;
     run(0, "collect night")?;
@@ -71,7 +71,7 @@ fn a_run_keeps_all_its_work_through_an_eviction_and_a_stop() -> anyhow::Result<(
         "run --detach --name broken --checkpoint c --collect parts -- ! mkdir parts; [ $GANTRY_ATTEMPT = 1 ] && mkdir c && echo 1 | tee c/step parts/1; exit 3",
     )?;
     run(3, "attach broken")?;
-    run(0, "collect broken")?;
+    run(1, "collect broken")?;
     assert_eq!(read("parts/1")?, "1\n");
 
     let steps =

@@ -50,7 +50,7 @@ fn other_users_read_nothing_of_a_master() -> anyhow::Result<()> {
         let backup = scratch.join("backup.gantry");
         let master = format!("http://{}", target.leader()?);
         let mut command = Command::new(programs_dir()?.join("clusterctl"));
-        harness::cargo::run_command(command.args(["--master", &master, "backup"]).arg(&backup))?;
+        harness::cargo::run_command(command.args(["--master", &master, "masters", "backup"]).arg(&backup))?;
         ensure!(readable(&backup)?.is_empty(), "another user reads the backup");
         damaged_backups_are_refused(scratch, &backup)
     })
@@ -62,7 +62,7 @@ fn damaged_backups_are_refused(scratch: &Path, backup: &Path) -> anyhow::Result<
     let mut random = fastrand::Rng::with_seed(11);
     let restore = |file: &Path, dir: &Path| -> anyhow::Result<Output> {
         let mut command = Command::new(programs_dir()?.join("clusterctl"));
-        command.arg("restore").arg(file).args(["--name", "m1", "--data-dir"]).arg(dir);
+        command.args(["masters", "restore"]).arg(file).args(["--name", "m1", "--data-dir"]).arg(dir);
         Ok(command.output()?)
     };
     let (file, dir) = (scratch.join("damaged.gantry"), scratch.join("restored"));

@@ -455,6 +455,7 @@ pub fn agent_info() -> AgentInfo {
     AgentInfo {
         key: None,
         architectures: Vec::new(),
+        recorded_protocol: 0,
         outside: Default::default(),
         hostname: "intruder".to_owned(),
         ip: [10, 99, 0, 1].into(),
@@ -483,7 +484,7 @@ pub fn agent_opening() -> anyhow::Result<Vec<u8>> {
         conditions: Default::default(),
         copied_dir: None,
     };
-    Ok([AGENT, &frame(&AgentMessage::Hello(Box::new(hello)).encode(protocol)?)].concat())
+    Ok([AGENT, &frame(&AgentMessage::Hello(Box::new(hello)).encode()?)].concat())
 }
 
 /// Changes some bytes after the first four, and in half of the cases truncates the rest.

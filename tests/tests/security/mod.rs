@@ -12,6 +12,7 @@ mod http;
 mod identity;
 mod masters;
 mod names;
+mod outsiders;
 mod policies;
 mod raw;
 mod rights;

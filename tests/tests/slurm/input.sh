@@ -30,4 +30,7 @@ refused 'has not got' bash -c '{ until [ -e up ]; do sleep 0.1; done; echo late;
 { read -r _; refused 'is not passed on' run -- wc -l; [ "$(xargs)" = '2 3' ]; } <three
 [ "$(run -- echo idle <&3)" = idle ]
 refused 'is not passed on' bash -c 'clusterctl run --cpus 0.1 -- wc -l <&3; exit $?'
+refused 'is not passed on' run -- wc -l <&3
+echo '{"id": "count", "run": {"cmd": "wc -l", "cpus": 0.1, "mem": 32, "disk": 0}}' >count.json
+{ read -r _; refused 'is not passed on' clusterctl run count.json; refused 'is not passed on' clusterctl run --job count; } <three
 [ "$(run -- wc -l </dev/null)" = 0 ]

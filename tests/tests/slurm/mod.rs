@@ -60,7 +60,7 @@ fn on_gantry(script: &str) -> anyhow::Result<String> {
         &["--no-resolver", "--gpus=2", "--attributes=features:fast;gpu:a100"],
     )?;
     cluster.wait_for_agents(2)?;
-    let names = "policy set / --partition lab=* --partition gpu=node2 --partition default=lab --qos high=1";
+    let names = "policies set / --partition lab=* --partition gpu=node2 --partition default=lab --qos high=1";
     run_command(cluster.clusterctl(&[])?.args(names.split(' ')))?;
     run_command(cluster.clusterctl(&["slurm", "link"])?.arg(cluster.path("bin")))?;
     let path = format!("{}:{}:/usr/bin:/bin", cluster.path("bin").display(), programs_dir()?.display());
@@ -163,11 +163,14 @@ fn start_with_tls(scratch: &Path) -> anyhow::Result<SeparateMachines> {
     cluster.master_args = vec!["--tls=require".to_owned()];
     for index in 0..3 {
         if index > 0 {
-            cluster.master_args = vec![format!("--token={}", ask(&cluster, "token create master", "token")?)];
+            cluster.master_args =
+                vec![format!("--token={}", ask(&cluster, "tokens create master", "token")?)];
         }
         cluster.start_master(index)?;
-        cluster.agent_args =
-            vec![format!("--token={}", ask(&cluster, "token create agent", "token")?), "--gpus=1".to_owned()];
+        cluster.agent_args = vec![
+            format!("--token={}", ask(&cluster, "tokens create agent", "token")?),
+            "--gpus=1".to_owned(),
+        ];
         cluster.start_agent(index)?;
     }
     cluster.master_args = vec!["--tls=require".to_owned()];
@@ -246,10 +249,11 @@ fn as_user(tools: &PythonEnv, program: &str) -> anyhow::Result<()> {
             .fold("127.0.0.1 localhost\n".to_owned(), |all, it| format!("{all}{} {}\n", it.ip, it.name));
         fs::write("/mnt/hosts", hosts)?;
         leader(&cluster)?;
-        administer(&cluster, "policy set / --strict")?;
+        administer(&cluster, "policies set / --strict")?;
         // Fewer than the workflows submit in all.
-        administer(&cluster, "policy set /lab --max-tasks 10")?;
-        let token = ask(&cluster, "token create deploy --name ann --group /lab --unix-user nobody", "token")?;
+        administer(&cluster, "policies set /lab --max-tasks 10")?;
+        let token =
+            ask(&cluster, "tokens create deploy --name ann --group /lab --unix-user nobody", "token")?;
         let masters: Vec<_> =
             cluster.machines.iter().map(|machine| format!("https://{}", machine.addresses().http)).collect();
         let script = format!(
@@ -266,7 +270,7 @@ fn as_user(tools: &PythonEnv, program: &str) -> anyhow::Result<()> {
             ("PATH", "/mnt/bin:/usr/bin:/bin"),
             ("PYTHONPATH", "/mnt/lib"),
         ]);
-        user.env("COLLEAGUE", ask(&cluster, "token create deploy --name bob --group /lab", "token")?);
+        user.env("COLLEAGUE", ask(&cluster, "tokens create deploy --name bob --group /lab", "token")?);
         let mut workflows =
             user.env("CLUSTERCTL_MASTER", masters.join(",")).env("CLUSTERCTL_TOKEN", token).spawn()?;
         let request = Path::new("/mnt/home/kill-leader");

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use gantry_tests::{TestImage, in_namespace, start_engine};
-use harness::{Daemon, DevCluster, DevOptions, RestClient, docker, programs_dir, wait_until};
+use harness::{Daemon, DevCluster, DevOptions, RestClient, docker, packages, programs_dir, wait_until};
 use serde_json::{Value, json};
 
 /// Runs a command, and returns whether it has succeeded and all that it has printed, in one line.
@@ -22,11 +22,18 @@ fn succeeding(command: &mut Command) -> anyhow::Result<String> {
     Ok(printed)
 }
 
+fn install_redis() -> anyhow::Result<()> {
+    packages::ensure_programs(&[("redis-check-rdb", "redis-tools")])
+}
+
 /// Builds an image like Redis's own, whose `VOLUME` comes with a file.
 fn redis_image(scratch: &Path, name: &str) -> anyhow::Result<[TestImage; 2]> {
     let [image, base] = [name.to_owned(), format!("{name}-base")].map(|name| TestImage::named(&name));
-    let programs = ["redis-server", "redis-cli", "sh", "sleep"].map(|name| docker::which(name).context(name));
-    docker::create_image_of_programs(&base.0, &programs.into_iter().collect::<anyhow::Result<Vec<_>>>()?)?;
+    let which = |name| docker::which(name).context(name);
+    // Under this name the checker is the server, whose own package would start a service.
+    let server = scratch.join("redis-server");
+    fs::copy(which("redis-check-rdb")?, &server)?;
+    docker::create_image_of_programs(&base.0, &[server, which("redis-cli")?, which("sh")?, which("sleep")?])?;
     let context = scratch.join("image");
     fs::create_dir(&context)?;
     fs::write(context.join("seed"), "of the image")?;
@@ -44,6 +51,7 @@ struct Site {
 
 impl Site {
     fn start(name: &str) -> anyhow::Result<Self> {
+        install_redis()?;
         let scratch = tempfile::tempdir()?;
         let images = redis_image(scratch.path(), name)?;
         let options = DevOptions { runtime: "docker", ..DevOptions::default() };
@@ -152,6 +160,7 @@ fn a_run_a_pod_and_changed_files_leave_copies_only_of_what_they_have_written() -
 
 #[test]
 fn the_next_dev_continues_with_what_a_project_has_written() -> anyhow::Result<()> {
+    install_redis()?;
     in_namespace(|scratch| {
         let _engine = start_engine(scratch)?;
         let [image, _base] = redis_image(scratch, "quick-start")?;

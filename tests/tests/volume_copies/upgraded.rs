@@ -36,7 +36,7 @@ fn an_upgrade_from_the_last_release_and_its_rollback_keep_mirrors_moves_and_back
     let moving = |db: &Database| anyhow::Ok(db.cluster.get("/v1/volumes")?["volumes"][1].take());
 
     // The limits keep the move under way.
-    let (slow, held) = (["--relay-limit=1", "--transfer-limit=1"], "--hold-level=18");
+    let (slow, held) = (["--relay-limit=1", "--transfer-limit=1"], "--hold-level=19");
     for (step, (is_old, is_held)) in
         [(true, false), (false, true), (true, false), (false, true), (false, false)].into_iter().enumerate()
     {

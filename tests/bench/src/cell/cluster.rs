@@ -74,10 +74,10 @@ impl CellCluster {
 
     fn token(&self, options: &[&str]) -> anyhow::Result<String> {
         wait_until("the first master", || self.get("/v1/ca"))?;
-        Ok(wait_until("a token", || self.run(&[&["token", "create"], options].concat()))?.trim().to_owned())
+        Ok(wait_until("a token", || self.run(&[&["tokens", "create"], options].concat()))?.trim().to_owned())
     }
 
-    /// Returns a client with a new token, given the options of `token create`.
+    /// Returns a client with a new token, given the options of `tokens create`.
     pub(super) fn client(&self, options: &[&str]) -> anyhow::Result<MasterClient> {
         let pem = self.get("/v1/ca")?["certificate"].take();
         let root =

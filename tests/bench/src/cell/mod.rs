@@ -82,7 +82,7 @@ async fn start_webhook() -> anyhow::Result<String> {
 async fn measure(agents: usize, time: Duration, webhook: &str) -> anyhow::Result<([f64; 4], u64)> {
     let (cluster, webhook) =
         (CellCluster::start(&cargo::scratch_dir("bench-cell")?, agents)?, webhook.to_owned());
-    let subscribe = move || cluster.run(&["notify", "add", "--releases", &webhook]).map(|_| cluster);
+    let subscribe = move || cluster.run(&["alerts", "add", "--releases", &webhook]).map(|_| cluster);
     let cluster = tokio::task::spawn_blocking(subscribe).await??;
     let (client, (_, first_term), began) = (cluster.client(&["admin"])?, cluster.leader()?, Instant::now());
     workload::fill(&cluster, &client, agents).await?;

@@ -8,7 +8,6 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -16,6 +15,7 @@ use api::OneApp;
 use harness::cargo::{self, run_command};
 use harness::docker::{self, DockerEngine};
 use harness::{DevCluster, DevOptions, RestClient, http, stop};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::DurationSummary;
@@ -135,7 +135,7 @@ fn launch_directly(options: &LaunchArgs) -> anyhow::Result<Duration> {
         let id = serde_json::from_str::<Value>(&answer.body)?["Id"].as_str().context("no id")?.to_owned();
         let answer =
             http::unix(&socket, "POST", &format!("/containers/{id}/start"), "application/json", &[])?;
-        lock(&containers).push(id);
+        containers.lock().push(id);
         if answer.status >= 300 {
             bail!("start: {} {}", answer.status, answer.body);
         }
@@ -144,7 +144,7 @@ fn launch_directly(options: &LaunchArgs) -> anyhow::Result<Duration> {
     let worker = || -> anyhow::Result<()> {
         loop {
             let number = {
-                let mut next = lock(&next);
+                let mut next = next.lock();
                 *next += 1;
                 *next
             };
@@ -162,14 +162,10 @@ fn launch_directly(options: &LaunchArgs) -> anyhow::Result<Duration> {
             .try_for_each(|worker| worker.join().unwrap_or_else(|_| bail!("a worker panicked")))
     });
     let took = started.elapsed();
-    for id in lock(&containers).iter() {
+    for id in containers.lock().iter() {
         http::unix(&socket, "DELETE", &format!("/containers/{id}?force=true&v=true"), "text/plain", &[])?;
     }
     done.map(|()| took)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
 /// Measures the time from `docker service create` until every task runs.

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use base::time::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use routes::IngressReport;
 use spec::primitives::resources::Resources;
 use spec::wire::network::{Ipv4Net, NetworkReport};
@@ -36,7 +37,7 @@ pub(super) struct AgentRecord {
 
 impl SimulatedAgent {
     pub(super) fn record(&self) -> MutexGuard<'_, AgentRecord> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Runs until its first session ends.
@@ -55,7 +56,7 @@ impl SimulatedAgent {
         };
         loop {
             for message in outgoing.drain(..) {
-                let frame = message.encode(VERSION)?;
+                let frame = message.encode()?;
                 stream.write_all(&[&(frame.len() as u32).to_be_bytes()[..], &frame].concat()).await?;
             }
             tokio::select! {
@@ -67,7 +68,7 @@ impl SimulatedAgent {
             }
             let mut frame = vec![0; stream.read_u32().await? as usize];
             stream.read_exact(&mut frame).await?;
-            let message: MasterMessage = MasterMessage::decode(&frame, VERSION)?;
+            let message: MasterMessage = MasterMessage::decode(&frame)?;
             if matches!(message, MasterMessage::Network(_) | MasterMessage::Routes(_)) {
                 self.record().bytes += size_of::<u32>() + frame.len();
                 self.record().updates.push(Instant::now());
@@ -119,6 +120,7 @@ fn hello(number: u16) -> AgentMessage {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         key: None,
         architectures: Vec::new(),
+        recorded_protocol: 0,
         outside: Default::default(),
         ports: vec![(31_000, 32_000)],
         attributes: Default::default(),

@@ -108,6 +108,7 @@ pub fn agent_info(n: usize, capacity: Resources) -> AgentInfo {
     AgentInfo {
         key: None,
         architectures: Vec::new(),
+        recorded_protocol: 0,
         outside: Default::default(),
         hostname: format!("node-{n:05}"),
         ip: [127, 0, 0, 1].into(),

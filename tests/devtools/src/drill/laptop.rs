@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use anyhow::ensure;
@@ -11,6 +10,7 @@ use base::time::Timestamp;
 use faults::machines::SshMachines;
 use harness::cargo::{self, output_of};
 use harness::{S3Server, stop};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 /// After this long a person presses Ctrl-C.
@@ -95,7 +95,7 @@ impl Laptop {
     }
 
     fn act_as(&self, command: &str, script: &str, seconds: u32) -> anyhow::Result<String> {
-        self.transcript.lock().unwrap().push(format!("{command}    # {}", now()));
+        self.transcript.lock().push(format!("{command}    # {}", now()));
         self.log("commands.log", &format!("$ {command}"));
         let result = self.run(&format!("exec 2>&1; {script}"), seconds);
         let printed = result.as_ref().map_or_else(|error| format!("FAILED: {error}"), Clone::clone);

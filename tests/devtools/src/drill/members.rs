@@ -8,13 +8,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use harness::cargo::{self, output_of};
 use harness::{debian, python};
+use parking_lot::Mutex;
 
 use super::laptop::{Laptop, items, now, pause};
 use super::recovery;
@@ -81,7 +81,7 @@ pub(super) fn run(laptop: &Laptop, cuts: usize, seed: u64) -> anyhow::Result<()>
         is_over.store(true, Relaxed);
         played
     })?;
-    let slow = shop.slow.lock().unwrap().join(", ");
+    let slow = shop.slow.lock().join(", ");
     ensure!(slow.is_empty(), "no order was lost, but a visitor waited too long: {slow}");
     Ok(())
 }
@@ -101,11 +101,11 @@ impl Shop<'_> {
         laptop.act_patiently(&format!("members replace {dead}"))?;
         println!("after `machines replace`: three members, with all {} orders", self.recover()?);
 
-        let saved = self.orders.lock().unwrap().clone();
+        let saved = self.orders.lock().clone();
         laptop.act_patiently("members backup")?;
         for restore in ["members load-dump", "members restore"] {
             laptop.act_patiently(restore)?;
-            self.orders.lock().unwrap().clone_from(&saved);
+            self.orders.lock().clone_from(&saved);
             self.recover()?;
             println!(
                 "after `{restore}`: three members, with the {} orders from before the backup",
@@ -187,7 +187,7 @@ impl Shop<'_> {
         let began = Instant::now();
         self.laptop.act_patiently(command)?;
         self.recover()?;
-        let orders = self.orders.lock().unwrap().clone();
+        let orders = self.orders.lock().clone();
         let times = Vec::from_iter(
             orders.iter().filter(|order| order.id.starts_with(DOOR)).map(|order| order.committed),
         );
@@ -197,7 +197,7 @@ impl Shop<'_> {
 
     fn judge(&self, step: &str, wait: Duration, limit: Duration) -> anyhow::Result<()> {
         println!("{step}: writes paused for {wait:.1?}; all {} orders are there", self.recover()?);
-        self.slow.lock().unwrap().extend((wait > limit).then(|| step.to_owned()));
+        self.slow.lock().extend((wait > limit).then(|| step.to_owned()));
         Ok(())
     }
 
@@ -210,7 +210,7 @@ impl Shop<'_> {
             {
                 self.next_commit(visitor, since)?;
             }
-            let acknowledged = self.orders.lock().unwrap().clone();
+            let acknowledged = self.orders.lock().clone();
             Ok((acknowledged, self.laptop.ask("members orders")?))
         })?;
         let stored = BTreeSet::from_iter(stored.lines());
@@ -225,7 +225,7 @@ impl Shop<'_> {
     }
 
     fn next_commit(&self, visitor: &str, after: Instant) -> anyhow::Result<Instant> {
-        let orders = self.orders.lock().unwrap();
+        let orders = self.orders.lock();
         let next = orders.iter().find(|order| order.sent > after && order.id.starts_with(visitor));
         Ok(next.with_context(|| format!("no order through {visitor} is committed"))?.committed)
     }
@@ -255,7 +255,7 @@ impl Shop<'_> {
         let answer = ask().unwrap_or_else(|error| error.to_string());
         self.laptop.log("visitors.log", &format!("{id} {answer:?}"));
         if answer.ends_with("committed") {
-            self.orders.lock().unwrap().push(Order { id, sent, committed: Instant::now() });
+            self.orders.lock().push(Order { id, sent, committed: Instant::now() });
         }
     }
 }

@@ -160,14 +160,14 @@ impl Drill<'_> {
             self.played.extend(self.plans.pop_front());
             println!("round {} at {} s: {plan}", self.played.len(), self.began.elapsed().as_secs());
             laptop.log("commands.log", &format!("ROUND {plan}"));
-            laptop.transcript.lock().unwrap().clear();
+            laptop.transcript.lock().clear();
             let is_fit = site.play(&plan);
             ensure!(!stop::requested(), "interrupted");
             let findings = std::mem::take(&mut witnesses.records().findings);
             let is_fit = is_fit.inspect_err(|error| println!("  FAILED: {error:#}"));
             if !self.judge(&plan, &findings) || is_fit.is_err() {
                 self.failures += 1;
-                println!("  The commands were:\n    {}", laptop.transcript.lock().unwrap().join("\n    "));
+                println!("  The commands were:\n    {}", laptop.transcript.lock().join("\n    "));
                 let rounds = Vec::from_iter(self.played[first..].iter().map(Plan::to_string)).join(",");
                 let program =
                     self.args.program.as_ref().map_or(String::new(), |it| format!(" --program {it:?}"));

@@ -67,7 +67,7 @@ const CRASHING: Line =
     Line { command: "edit crashing {versions} && clusterctl compose up --build", must_fail: true, ..RELEASE };
 /// A rollback names its release, so that it can be repeated.
 const NOTE_RELEASE: Line = line(
-    "clusterctl compose versions | awk '/current/ { print $1; exit }' | grep . >~/release",
+    "clusterctl compose releases | awk '/current/ { print $1; exit }' | grep . >~/release",
     Effect::None,
 );
 const ROLLBACK: &str = "clusterctl compose rollback $(cat ~/release)";
@@ -140,6 +140,16 @@ const UPGRADE: Line = Line {
     ..line("~/new upgrade; ln -sf ~/new ~/bin/clusterctl", Effect::None)
 };
 
+const LET_IN: Line = Line {
+    proof: "! machine {other} run 'sleep 5; ! nft list ruleset | grep -q 203.0.113.0/24'",
+    ..line("clusterctl firewall allow 203.0.113.0/24", Effect::None)
+};
+const SHUT_OUT: Line = Line {
+    proof: "! machine {other} run 'sleep 5; nft list ruleset | grep -q 203.0.113.0/24'",
+    done_before: Some("is not among the entries"),
+    ..line("clusterctl firewall remove 203.0.113.0/24", Effect::None)
+};
+
 const LOG_IN: Line =
     line("echo open sesame | clusterctl images login 198.51.100.1:5443 --username ann", Effect::None);
 const RUN_PRIVATE: Line = line(
@@ -147,7 +157,7 @@ const RUN_PRIVATE: Line = line(
     Effect::None,
 );
 
-pub(super) static ACTIONS: [Action; 24] = [
+pub(super) static ACTIONS: [Action; 25] = [
     action("release", &[RELEASE], &[]),
     action("move", &[MOVE], &[]),
     action("rollback", &[NOTE_RELEASE, RELEASE, line(ROLLBACK, Effect::Rollback)], &[]),
@@ -184,6 +194,7 @@ pub(super) static ACTIONS: [Action; 24] = [
     action("schedule", &[SCHEDULE], &[line("clusterctl compose up --remove-orphans", Effect::None)]),
     action("resume", &[RESUME], &[]),
     action("colleagues", &[line("colleagues", Effect::None)], &[]),
+    action("firewall", &[LET_IN], &[SHUT_OUT]),
     action("spare-capacity", &[ELASTIC, SWEEP], &[HISTORY]),
     action("replace", &[REPLACE], &[SECOND_USER]),
     // A round with this step begins with a cluster of the last release.

@@ -57,9 +57,9 @@ impl<'a> Team<'a> {
             "clusterctl backups enable s3:http://198.51.100.1:9000/backups/{}",
             now().millis_since(Timestamp::default())
         ))?;
-        act(&format!("clusterctl notify add http://{ALERTS_ADDRESS}/ --after 15s"))?;
+        act(&format!("clusterctl alerts add http://{ALERTS_ADDRESS}/ --after 15s"))?;
         act(
-            "clusterctl policy set /sw2vworker --host-path /mnt/dcos; clusterctl deploy --push --detach ~/sw2vscheduler.json",
+            "clusterctl policies set /sw2vworker --host-path /mnt/dcos; clusterctl deploy --push --detach ~/sw2vscheduler.json",
         )?;
         act("for role in server worker; do clusterctl deploy --push --detach ~/sw2v$role.json; done")?;
         act(

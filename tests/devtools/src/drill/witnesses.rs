@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use base::time::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
 use super::laptop::{Laptop, items, now, text};
@@ -87,7 +87,7 @@ impl<'a> Witnesses<'a> {
     }
 
     pub fn records(&self) -> MutexGuard<'_, Records> {
-        self.records.lock().unwrap()
+        self.records.lock()
     }
 
     pub fn report(&self, finding: impl Into<Option<Finding>>) {

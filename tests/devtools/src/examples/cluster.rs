@@ -1,16 +1,17 @@
-//! The cluster on which the examples run, each agent on a machine of its own, and what happens to it meanwhile.
+//! The cluster on which the examples run, each agent on a machine that has only a public address, and what happens to it meanwhile.
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use api::AgentList;
 use faults::netns_cluster::NetnsCluster;
-use faults::network::NetworkNode;
+use faults::network::{self, NetworkNode};
 use faults::{prepare_cluster, rest, start_processes, task_processes, verify};
 use harness::wait_until;
+use parking_lot::{Mutex, MutexGuard};
+use serde_json::json;
 
 use super::client::{ClusterClient, TaskPlace};
 
@@ -63,11 +64,15 @@ pub struct ExampleCluster {
 impl ExampleCluster {
     /// Starts the cluster and waits until it is healthy.
     pub fn start(programs: &Path, scratch: &Path, masters: u8) -> anyhow::Result<Self> {
+        network::use_public_addresses();
         let mut cluster = prepare_cluster(programs, scratch, masters, AGENTS)?;
         // The output of ended tasks is read, also where the disk is nearly full.
         cluster.agent_args = ["--gc-disk-headroom", "0"].map(str::to_owned).to_vec();
         start_processes(&mut cluster)?;
-        Ok(Self { client: ClusterClient(cluster.http_addresses()), processes: Mutex::new(cluster) })
+        let client = ClusterClient(cluster.http_addresses());
+        // The checks ask the examples on their dynamic ports.
+        client.request("POST", "/v1/firewall/allow", &json!({"entry": network::client_ip()}))?;
+        Ok(Self { client, processes: Mutex::new(cluster) })
     }
 
     /// Lets something happen to a task, or to what it needs.
@@ -107,7 +112,7 @@ impl ExampleCluster {
     }
 
     fn processes(&self) -> MutexGuard<'_, NetnsCluster> {
-        self.processes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.processes.lock()
     }
 
     /// Returns the machine of a task.

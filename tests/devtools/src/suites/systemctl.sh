@@ -7,4 +7,6 @@ mkdir -p "/run/$(value RuntimeDirectory)"
 mkdir -p -m "$(value StateDirectoryMode)" "/var/lib/$(value StateDirectory)"
 input=$(value StandardInput)
 input=${input#file:}
-setsid sh -c "exec $(value ExecStart)" < "${input:-/dev/null}" > "/run/$3.log" 2>&1 &
+# The machines share the host's disk. What an agent keeps must not depend on how full that is.
+[ "$3" = gantry-agent ] && options=--gc-disk-headroom=0
+setsid sh -c "exec $(value ExecStart) ${options:-}" < "${input:-/dev/null}" > "/run/$3.log" 2>&1 &

@@ -34,6 +34,9 @@ pub struct UpgradeArgs {
     /// master (m1, m2, m3) and agent (a1, a2).
     #[arg(long, value_name = "DIR")]
     pub from_dir: Option<PathBuf>,
+    /// Stop all masters and agents first, as a cluster before the last release must.
+    #[arg(long)]
+    pub stop_all: bool,
     /// Number of tasks.
     #[arg(long, default_value_t = 12)]
     pub tasks: u64,
@@ -82,7 +85,8 @@ pub fn upgrade_cluster(options: &UpgradeArgs, new_program: &Path, scratch: &Path
     let (stats, since, stopped) = (WorkloadStats::default(), Instant::now(), AtomicBool::new(false));
     let (replaced, history) = std::thread::scope(|scope| {
         let writer = scope.spawn(|| write_without_pause(&masters, since, &stats, &stopped));
-        let replaced = replace_processes(&mut cluster, since);
+        let replaced =
+            if options.stop_all { replace_all(&mut cluster) } else { replace_processes(&mut cluster, since) };
         stopped.store(true, Ordering::Relaxed);
         (replaced, writer.join())
     });
@@ -106,7 +110,7 @@ pub fn upgrade_cluster(options: &UpgradeArgs, new_program: &Path, scratch: &Path
     keep_data(&cluster)?;
     let gap = stats.longest_gap().as_secs_f64();
     ensure!(
-        gap <= options.gap_max,
+        options.stop_all || gap <= options.gap_max,
         "no write was accepted for {gap:.2} s, longer than {} s",
         options.gap_max
     );
@@ -165,6 +169,20 @@ fn write_without_pause(
         history.push(operation);
     }
     history
+}
+
+/// Stops all processes, and then starts the new program in their places, the masters first.
+fn replace_all(cluster: &mut NetnsCluster) -> anyhow::Result<()> {
+    for process in cluster.processes.iter_mut().rev() {
+        process.stop()?;
+    }
+    for node in [cluster.nodes(Role::Master), cluster.nodes(Role::Agent)].concat() {
+        cluster.start(node, false)?;
+    }
+    wait_until("a healthy cluster", || {
+        cluster.check()?;
+        verify::check_healthy(cluster)
+    })
 }
 
 /// Stops each process in order and starts the new program in its place: the masters, the leader last, then the agents.

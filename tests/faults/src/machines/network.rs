@@ -8,6 +8,7 @@
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 use anyhow::{Context, bail};
 
@@ -18,6 +19,25 @@ const LINK_DELAY: [&str; 3] = ["delay", "80ms", "40ms"];
 /// Bandwidth of a slow link if the kernel cannot delay packets; some packets always wait.
 const BANDWIDTH_LIMIT: [&str; 6] = ["rate", "400kbit", "burst", "4kb", "latency", "2s"];
 
+/// The first bytes of all addresses. They are fixed when the first one is used.
+static PREFIX: OnceLock<[u8; 3]> = OnceLock::new();
+
+/// Gives the networks of this process public addresses, as rented servers have. Call it before anything else of this module.
+pub fn use_public_addresses() {
+    let public = [198, 51, 100];
+    assert_eq!(*PREFIX.get_or_init(|| public), public, "private addresses are in use");
+}
+
+fn address(last: u8) -> IpAddr {
+    let [a, b, c] = *PREFIX.get_or_init(|| [10, 99, 0]);
+    Ipv4Addr::new(a, b, c, last).into()
+}
+
+/// Returns the address from which the test itself reaches the nodes.
+pub fn client_ip() -> IpAddr {
+    address(1)
+}
+
 /// A node, identified by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NetworkNode(pub u8);
@@ -25,7 +45,7 @@ pub struct NetworkNode(pub u8);
 impl NetworkNode {
     /// Returns the IP address of the node.
     pub fn ip(self) -> IpAddr {
-        Ipv4Addr::new(10, 99, 0, 10 + self.0).into()
+        address(10 + self.0)
     }
 
     fn mac(self) -> String {
@@ -47,7 +67,7 @@ impl BridgeNetwork {
             &[
                 "link set lo up",
                 "link add hub type bridge",
-                "addr add 10.99.0.1/24 dev hub",
+                &format!("addr add {}/24 dev hub", client_ip()),
                 "link set hub up",
             ],
         )?;

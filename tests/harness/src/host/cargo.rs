@@ -7,9 +7,10 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 
 /// Returns the root of the workspace.
 pub fn root() -> PathBuf {
@@ -144,7 +145,7 @@ pub fn scratch_dir(name: &str) -> anyhow::Result<PathBuf> {
 /// Returns the path of the scratch directory that this process has for a name. It keeps a lock on it until it ends.
 fn claim_scratch_dir(name: &str) -> anyhow::Result<PathBuf> {
     static OWN: Mutex<BTreeMap<String, (PathBuf, File)>> = Mutex::new(BTreeMap::new());
-    let mut own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut own = OWN.lock();
     if let Some((dir, _)) = own.get(name) {
         return Ok(dir.clone());
     }

@@ -4,11 +4,12 @@ use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::ensure;
+use parking_lot::Mutex;
 
 /// How a relay treats requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +56,7 @@ impl EngineRelay {
     pub fn set(&self, mode: RelayMode) {
         self.mode.store(mode as u8, Ordering::SeqCst);
         if mode == RelayMode::Closed {
-            let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut streams = self.streams.lock();
             streams.drain(..).for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
         }
     }
@@ -69,7 +70,7 @@ fn serve(
     streams: &Arc<Mutex<Vec<UnixStream>>>,
 ) -> anyhow::Result<()> {
     // A relay that is closed meanwhile closes this connection as well.
-    let mut open = streams.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut open = streams.lock();
     ensure!(mode.load(Ordering::SeqCst) != RelayMode::Closed as u8, "closed");
     let engine = UnixStream::connect(engine)?;
     open.push(client.try_clone()?);

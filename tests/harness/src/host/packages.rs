@@ -2,10 +2,10 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::bail;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::cargo::run_command;
 use crate::docker::{is_root, which};
@@ -97,7 +97,7 @@ pub fn ensure_unpacked(package: &str, folder: &Path, program: &Path) -> anyhow::
 /// Waits until no other thread installs packages: apt-get refuses a second process.
 fn wait_for_turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+    TURN.lock()
 }
 
 /// Returns conda-forge's build of a program, which has the name of its package. `package` may name a version, as in `traefik=2`. The

@@ -6,9 +6,9 @@
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::bail;
+use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
 use super::claim::Claim;
@@ -78,7 +78,7 @@ struct ServerPorts {
 /// process runs, so it is still free when it is used.
 pub fn free_address() -> anyhow::Result<SocketAddr> {
     static OWN: Mutex<ServerPorts> = Mutex::new(ServerPorts { blocks: Vec::new(), unused: 0..0 });
-    let mut own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut own = OWN.lock();
     loop {
         let Some(port) = own.unused.next() else {
             let block = ClaimedPorts::among(SERVER_PORTS, BLOCK)?;

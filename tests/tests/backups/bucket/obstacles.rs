@@ -175,8 +175,12 @@ fn the_file_of_a_private_ca_serves_agents_and_the_restore_of_a_lost_cluster() ->
         with("AWS_CA_BUNDLE", "bundle.pem", &enable)?;
         backups(&cluster, "enable --keep-last 5")?;
         backups(&cluster, "run /db")?;
-        with("RESTIC_CACERT", "windows.pem", &["restore", &target, "--name", "m1", "--data-dir", "new"])
-            .map(drop)
+        with(
+            "RESTIC_CACERT",
+            "windows.pem",
+            &["masters", "restore", &target, "--name", "m1", "--data-dir", "new"],
+        )
+        .map(drop)
     })
 }
 

@@ -92,7 +92,7 @@ fn start_cluster(scratch: &Path) -> anyhow::Result<SeparateMachines> {
     cluster.start_master(0)?;
     (0..cluster.machines.len()).try_for_each(|index| cluster.start_agent(index))?;
     cluster.wait_for_agents(cluster.machines.len())?;
-    for command in [&["ca", "init"][..], &["policy", "set", "/", "--strict"], &["network", "enable"]] {
+    for command in [&["ca", "init"][..], &["policies", "set", "/", "--strict"], &["network", "enable"]] {
         cluster.run(command)?;
     }
     Ok(cluster)

@@ -1,0 +1,60 @@
+//! `post_start`, `pre_stop` and `label_file`.
+
+use std::fs;
+
+use gantry_tests::{in_namespace, start_engine};
+use harness::{ProcessCluster, RestClient, packages};
+
+use super::{failing, succeeding};
+use crate::documentation::import_busybox;
+
+/// The program and its hooks note in one file what happens.
+const PROJECT: &str = r#"
+services:
+  web:
+    image: gantry-test/box
+    pull_policy: never
+    command: [sh, -c, 'trap "echo signal >>/out/log; exit" TERM; while :; do sleep 0.1; done']
+    restart: always
+    network_mode: none
+    label_file: labels
+    volumes: ['OUT:/out']
+    deploy: {update_config: {monitor: 1s}}
+    post_start:
+      - command: [sh, -c, 'echo started $$WORD in $$PWD >>/out/log']
+        working_dir: /tmp
+        environment: {WORD: well}
+      - command: sh -c '${THEN:-true}'
+    pre_stop:
+      - command: [sh, -c, 'sleep 1; echo stopping >>/out/log']
+"#;
+
+#[test]
+fn hooks_run_after_each_start_and_before_the_signal_and_can_fail_a_release() -> anyhow::Result<()> {
+    packages::ensure_programs(&[("busybox", "busybox-static")])?;
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        let _image = import_busybox("gantry-test/box:latest")?;
+        let cluster = ProcessCluster::new()?;
+        let _daemons = cluster.start("docker")?;
+        let (shop, out) = (scratch.join("shop"), scratch.join("out"));
+        fs::create_dir(&shop)?;
+        fs::write(shop.join("compose.yaml"), PROJECT.replace("OUT", &out.to_string_lossy()))?;
+        fs::write(shop.join("labels"), "team=cart\n")?;
+        let compose = |verb: &str| {
+            let mut command = cluster.clusterctl(&["compose", verb])?;
+            command.current_dir(&shop);
+            anyhow::Ok(command)
+        };
+
+        succeeding(&mut compose("up")?)?;
+        assert_eq!(cluster.app("/shop/web")?["labels"]["team"], "cart");
+        succeeding(&mut compose("restart")?)?;
+        let log = fs::read_to_string(out.join("log"))?;
+        assert_eq!(log, "started well in /tmp\nstopping\nsignal\nstarted well in /tmp\n");
+
+        let printed = failing(compose("up")?.env("THEN", "echo no table; exit 4"))?;
+        assert!(printed.contains("its postStart hook exited with status 4: no table"), "{printed}");
+        Ok(())
+    })
+}
