@@ -38,8 +38,8 @@ services:
     x-routes: [{host: '${COMPOSE_PROJECT_NAME}.internal', port: '${PORT:-8000}', httpOnly: true}]
 "#;
 
-struct Site {
-    cluster: ProcessCluster,
+struct Site<'c> {
+    cluster: &'c ProcessCluster,
     checkout: PathBuf,
     alerts: StandIn,
 }
@@ -107,7 +107,7 @@ fn visit(project: &str) -> anyhow::Result<u16> {
     Ok(answer.split(' ').nth(1).context("no status")?.parse()?)
 }
 
-impl Site {
+impl Site<'_> {
     fn run(&self, line: &str, variables: &[(&str, &str)]) -> anyhow::Result<Command> {
         let mut command = self.cluster.clusterctl(&Vec::from_iter(line.split(' ')))?;
         command.current_dir(&self.checkout).envs(variables.iter().copied());
@@ -192,7 +192,10 @@ impl Site {
         let Some((app, cause)) = failure else {
             ensure!(answered["phase"] == "succeeded" && !page.contains("data-result"), "{answered}\n{page}");
             let alerts = self.alerts.at("/");
-            ensure!(alerts.iter().all(|alert| !alert.body.contains(path)), "{alerts:?}");
+            // The path of one project may be the beginning of another's.
+            let mentions = [format!("\"{path}\""), format!("\"{path}/")];
+            let is_about_it = |body: &str| mentions.iter().any(|subject| body.contains(subject));
+            ensure!(!alerts.iter().any(|alert| is_about_it(&alert.body)), "{alerts:?}");
             return Ok(());
         };
         for verdict in [&answered, told] {
@@ -284,7 +287,7 @@ fn curl_the_cli_the_ui_and_the_alerts_agree_on_each_release() -> anyhow::Result<
         let mut cluster = ProcessCluster::new()?;
         cluster.agent_args.push("--ingress".to_owned());
         let _daemons = cluster.start("docker")?;
-        let site = Site { cluster, checkout: scratch.join("checkout"), alerts: StandIn::start()? };
+        let site = Site { cluster: &cluster, checkout: scratch.join("checkout"), alerts: StandIn::start()? };
         fs::create_dir(&site.checkout)?;
         fs::write(site.checkout.join("compose.yaml"), PROJECT)?;
         for line in
