@@ -34,8 +34,9 @@ impl Ending {
                     _ => continue,
                 };
 
+                // A change that alters nothing has the time of the last entry as its version, and has come after that entry.
                 let stood_in = deployment.version < change.version
-                    && entry.at >= change.version
+                    && entry.at > change.version
                     && deployment.actions().any(|action| apps.contains(&action.app));
                 if deployment.version == change.version || stood_in {
                     return Some(Self {
