@@ -188,7 +188,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
 }
 
 /// Returns the owner of the sandbox.
-fn user_of_machine(kind: RuntimeKind, user: Option<&str>) -> io::Result<FilesUser> {
+pub(super) fn user_of_machine(kind: RuntimeKind, user: Option<&str>) -> io::Result<FilesUser> {
     let users = match kind {
         RuntimeKind::Process => FetchUsers::of_process(user)?,
         RuntimeKind::Docker | RuntimeKind::Hollow => FetchUsers::of_container(user)?,

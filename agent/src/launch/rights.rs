@@ -4,14 +4,15 @@
 //! Secrets that a task gets as files are in [`SECRETS`] in its sandbox, and are deleted when the task has ended.
 
 use std::collections::BTreeMap;
+use std::fs::{File, Permissions};
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
-use std::os::unix::fs::fchown;
+use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::ids::GroupId;
-use spec::app::{App, EnvValue, Volume, VolumeMode, uri_without_values};
+use spec::app::{App, EnvValue, SecretFile, Volume, VolumeMode, uri_without_values};
 use spec::policy::{ALL, Policy, fetches_files};
 use spec::task::registry::{registry_of, registry_of_secret};
 use spec::task::runtime::RuntimeKind;
@@ -20,9 +21,10 @@ use spec::wire::TaskSecret;
 use crate::core::LaunchRequest;
 use crate::host::user::NUMBERS;
 use crate::host::user::{Accounts, NAMESPACE_OWNERS, UnixUser};
+use crate::sandbox::task_files::{mode_for, owner_of};
 use crate::sandbox::{ConfinedDir, Sandboxes};
 use crate::storage::data_dir::DataDir;
-use crate::task::{ClusterLogin, LaunchSpec, RuntimeError, split_host_path};
+use crate::task::{ClusterLogin, FilesUser, LaunchSpec, RuntimeError, split_host_path};
 
 /// Directory of a sandbox with the secrets that the task gets as files.
 const SECRETS: &str = ".secrets";
@@ -38,8 +40,15 @@ const SERVICE_USERS: RangeInclusive<u32> = 61_184..=65_519;
 pub(crate) struct LaunchSecrets {
     /// Variables with their values.
     pub env: BTreeMap<String, String>,
-    /// The paths of files in the sandbox, with their contents.
-    files: Vec<(PathBuf, Vec<u8>)>,
+    files: Vec<SandboxSecret>,
+}
+
+/// A secret that a task gets as a file.
+struct SandboxSecret {
+    /// Its path in the sandbox.
+    path: PathBuf,
+    content: Vec<u8>,
+    wanted: Option<SecretFile>,
 }
 
 /// Checks a launch and completes its definition. Returns the secrets that it gets. `is_root`: the agent runs as root. `disk`
@@ -311,7 +320,7 @@ fn variables(app: &App, secrets: &[TaskSecret]) -> Result<BTreeMap<String, Strin
 }
 
 /// Replaces the volumes that are secrets by files of the sandbox. Returns the files.
-fn replace_volumes(app: &mut App, secrets: &[TaskSecret]) -> Result<Vec<(PathBuf, Vec<u8>)>, RuntimeError> {
+fn replace_volumes(app: &mut App, secrets: &[TaskSecret]) -> Result<Vec<SandboxSecret>, RuntimeError> {
     let (mut files, is_container) = (Vec::new(), has_image(app));
     let Some(mut container) = app.container.take() else { return Ok(files) };
     for volume in std::mem::take(&mut container.volumes) {
@@ -320,6 +329,7 @@ fn replace_volumes(app: &mut App, secrets: &[TaskSecret]) -> Result<Vec<(PathBuf
             continue;
         };
         let content = value(app, &secret, secrets)?.to_vec();
+        let wanted = app.secret_files.get(&container_path).cloned();
         if container_path.starts_with('/') && !is_container {
             let message = format!(
                 "secret volume `{container_path}`: without an image its containerPath must be relative"
@@ -328,10 +338,10 @@ fn replace_volumes(app: &mut App, secrets: &[TaskSecret]) -> Result<Vec<(PathBuf
         }
         if container_path.starts_with('/') {
             let host_path = format!("{SECRETS}/{}", files.len());
-            files.push((PathBuf::from(&host_path), content));
+            files.push(SandboxSecret { path: PathBuf::from(&host_path), content, wanted });
             container.volumes.push(Volume::Host { container_path, host_path, mode: VolumeMode::Ro });
         } else {
-            files.push((PathBuf::from(container_path), content));
+            files.push(SandboxSecret { path: PathBuf::from(container_path), content, wanted });
         }
     }
     app.container = Some(container);
@@ -339,21 +349,35 @@ fn replace_volumes(app: &mut App, secrets: &[TaskSecret]) -> Result<Vec<(PathBuf
 }
 
 impl LaunchSecrets {
+    /// Whether it matters who the user of the container is.
+    pub fn needs_user(&self) -> bool {
+        self.files.iter().any(|file| file.wanted.is_some())
+    }
+
     /// Writes the files into a sandbox. `owner` is the user of a process. A container may run as any user, so all users can
-    /// read its files. Other users of the machine cannot enter the sandbox.
-    pub fn write(&self, sandbox: &Path, runtime: RuntimeKind, owner: Option<&UnixUser>) -> io::Result<()> {
+    /// read its files, unless `secretFiles` says otherwise: those are for `container_user`. Other users of the machine cannot enter
+    /// the sandbox.
+    pub fn write(
+        &self,
+        sandbox: &Path,
+        runtime: RuntimeKind,
+        owner: Option<&UnixUser>,
+        container_user: FilesUser,
+    ) -> io::Result<()> {
         if self.files.is_empty() {
             return Ok(());
         }
         let owner = owner.filter(|_| runtime == RuntimeKind::Process);
         let sandbox = ConfinedDir::open(sandbox)?;
-        for (number, (path, content)) in self.files.iter().enumerate() {
+        for (number, SandboxSecret { path, content, wanted }) in self.files.iter().enumerate() {
             let stored = Path::new(SECRETS).join(number.to_string());
             sandbox.create_directories(Path::new(SECRETS))?;
             let mut file = sandbox.replace(&stored, if owner.is_some() { 0o400 } else { 0o444 })?;
             file.write_all(content)?;
             if let Some(owner) = owner {
                 fchown(&file, Some(owner.uid), Some(owner.gid))?;
+            } else if let Some(wanted) = wanted {
+                restrict(&file, wanted, container_user)?;
             }
             if let Some(parent) = path.parent().filter(|_| !path.starts_with(SECRETS)) {
                 if !parent.as_os_str().is_empty() {
@@ -365,6 +389,20 @@ impl LaunchSecrets {
         }
         Ok(())
     }
+}
+
+/// Gives the file of a secret its owner and mode. Where the agent can't give files away, every user gets the owner's permissions.
+fn restrict(file: &File, wanted: &SecretFile, container_user: FilesUser) -> io::Result<()> {
+    let may_chown = container_user != FilesUser::Anyone && rustix::process::geteuid().is_root();
+    let mut user = container_user;
+    if may_chown {
+        let default = owner_of(container_user);
+        fchown(file, wanted.uid.or(default.map(|it| it.uid)), wanted.gid.or(default.map(|it| it.gid)))?;
+    } else if wanted.uid.is_some() || wanted.gid.is_some() {
+        user = FilesUser::Anyone;
+    }
+    let mode = wanted.permissions().ok_or_else(|| io::Error::other("a secret's mode is not valid"))?;
+    file.set_permissions(Permissions::from_mode(mode_for(user, mode)))
 }
 
 /// Deletes the secrets in the sandbox `name`, whose task has ended. It may take long, because the task can have put any
@@ -649,7 +687,7 @@ mod tests {
         sandboxes.create(&sandbox, None).unwrap();
         let (file, user) = (sandbox.join(".secrets/1"), UnixUser::anyone());
         for (runtime, mode) in [(RuntimeKind::Process, 0o400), (RuntimeKind::Docker, 0o444)] {
-            secrets.write(&sandbox, runtime, Some(&user)).expect("run the tests as root");
+            secrets.write(&sandbox, runtime, Some(&user), FilesUser::Agent).expect("run the tests as root");
             assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, mode, "{runtime}");
         }
         let read = |path: &str| fs::read_to_string(sandbox.join(path)).ok();

@@ -65,6 +65,7 @@ objects! {
         restart_in_place: bool,
         keep_exited: bool,
         hooks: Option<spec::app::Hooks>,
+        secret_files: BTreeMap<String, spec::app::SecretFile>,
         run_to_completion: bool,
         start_on_attach: bool,
         schedule: Option<spec::app::AppSchedule>,
@@ -225,6 +226,8 @@ impl AppDefinition {
         }
         let is_kept = |name: &String| self.secrets.contains_key(name);
         self.container.volumes.retain(|mount| mount.secret.as_ref().is_none_or(is_kept));
+        self.secret_files
+            .retain(|path, _| self.container.volumes.iter().any(|it| it.container_path == *path));
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use spec::app::Secret;
+use spec::app::{Secret, SecretFile};
 use spec::limits::SECRET_BYTES_MAX;
 
 use super::definition::{ContainerMount, Files, Route};
@@ -35,9 +35,6 @@ pub(super) fn read(
             let target = Path::new(directory).join(used.get("target").text().unwrap_or_else(|| name.clone()));
             let target = target.to_string_lossy().into_owned();
             let declared = root.get(kind).get(&name);
-            ["uid", "gid"]
-                .iter()
-                .for_each(|key| used.get(key).ignore("the container's user can read the file"));
             ["driver", "template_driver"]
                 .iter()
                 .for_each(|key| declared.get(key).refuse("give the value itself"));
@@ -51,7 +48,11 @@ pub(super) fn read(
                     ..Default::default()
                 };
                 push_unique(&mut draft.app.container.volumes, mount);
-                used.get("mode").ignore("the container's user can read the file");
+                let [uid, gid] = ["uid", "gid"].map(|key| used.get(key).count());
+                let file = SecretFile { mode: used.get("mode").text(), uid, gid };
+                if file != SecretFile::default() {
+                    draft.app.secret_files.insert(target.clone(), file);
+                }
                 source
             };
             if declared.get("external").flag() {
@@ -68,6 +69,9 @@ pub(super) fn read(
                     true => "is uploaded without encryption, since it is too large for a secret, or a directory",
                     false => "is uploaded without encryption, since the cluster has no CA; `clusterctl ca init` creates one",
                 });
+            }
+            for key in ["uid", "gid"] {
+                used.get(key).ignore("the container's user can read the file");
             }
             let mut file = Files { target, read_only: true, ..Files::default() };
             match origin {

@@ -316,6 +316,11 @@ fn an_update_replaces_as_many_tasks_at_a_time_as_it_says() {
 }
 
 #[test]
+fn the_wait_for_open_connections_can_be_set() {
+    assert_eq!(web("x-drain: 1m30s").0["taskDrainSeconds"], 90);
+}
+
+#[test]
 fn a_limit_caps_the_reservation() {
     let (app, _) = web("mem_limit: 16m, cpus: 1.5");
     assert_eq!((&app["mem"], &app["resourceLimits"]), (&json!(16.0), &json!({"mem": 16.0, "cpus": 1.5})));
@@ -335,6 +340,16 @@ fn secrets_stay_out_of_definitions_if_the_cluster_can_store_them() {
     let shipped = in_cluster(text, false, &[]).unwrap();
     assert!(shipped.secrets.is_empty() && shipped.warnings[0].contains("clusterctl ca init"));
     assert!(in_cluster(&text.replace("TOKEN", "UNSET"), true, &[]).is_err());
+}
+
+#[test]
+fn a_secret_has_the_mode_and_the_owner_that_its_service_asks_for() {
+    let text = "services: {web: {image: x, secrets: [a, {source: b, mode: 0400, uid: '70'}]}}\n\
+                secrets: {a: {environment: TOKEN}, b: {environment: TOKEN}}\n";
+    let project = translated(text);
+    let files = json!({"/run/secrets/b": {"mode": "0400", "uid": 70}});
+    assert_eq!(json!(project.apps)["web"]["secretFiles"], files);
+    assert!(!project.warnings.concat().contains("ignored"), "{:?}", project.warnings);
 }
 
 #[test]

@@ -87,6 +87,14 @@ const OTHER_FIELDS: &[Field] = &[
     Field("secrets", Object, "Secrets of the cluster that `env` and volumes refer to."),
     Field("secrets.*.source", Text, "The name of the secret in the cluster."),
     Field(
+        "secretFiles",
+        Object,
+        "The permissions of a container's secrets, by their `containerPath`. Marathon does not have this field.",
+    ),
+    Field("secretFiles.*.mode", Text, "In octal; 0444 without it."),
+    Field("secretFiles.*.uid", Integer, "The file's owner, in place of the container's user."),
+    Field("secretFiles.*.gid", Integer, "The file's group, in place of the container's."),
+    Field(
         "files[]",
         Object,
         "Local files and directories of which each task gets a copy. Marathon does not have this field.",

@@ -75,6 +75,7 @@ const APP_EXAMPLES: &[(&str, &str)] = &[
     ("primaryCheck", r#"{"path": "/primary"}"#),
     ("schedule", r#"{"cron": "30 4 * * *", "timezone": "Europe/Berlin"}"#),
     ("hooks", r#"{"postStart": [{"args": ["./warm-up"]}]}"#),
+    ("secretFiles", r#"{"/run/secrets/key": {"mode": "0400"}}"#),
     ("postStart", r#"[{"args": ["./warm-up"]}]"#),
     ("preStop", r#"[{"args": ["./flush"]}]"#),
     ("autoscale", r#"{"min": 2, "max": 10, "cpuPercent": 70}"#),

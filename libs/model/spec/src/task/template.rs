@@ -174,7 +174,7 @@ impl<'a> Template<'a> {
 
     /// Whether it sets a field that only this release knows.
     pub fn has_newest_fields(self) -> bool {
-        self.0.hooks.is_some() || self.0.task_drain_seconds.is_some()
+        self.0.hooks.is_some() || self.0.task_drain_seconds.is_some() || !self.0.secret_files.is_empty()
     }
 
     /// Whether it is a pod with sidecars, which agents before protocol 10 would not start.

@@ -9,6 +9,27 @@ use super::is_default;
 use crate::limits::TASK_FILES_MAX;
 use crate::validation::violation::Violation;
 
+/// The permissions of a secret that a container gets as a file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SecretFile {
+    /// In octal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mode: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uid: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gid: Option<u32>,
+}
+
+impl SecretFile {
+    /// Returns the permissions as a number, or `None` if `mode` is no such thing. Without one, every user can read the file.
+    pub fn permissions(&self) -> Option<u32> {
+        let bits = u32::from_str_radix(self.mode.as_deref().unwrap_or("0444"), 8).ok()?;
+        (bits <= 0o777).then_some(bits)
+    }
+}
+
 /// A file or directory of the cluster's store, of which each task gets a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -59,6 +59,11 @@ impl crate::app::App {
     pub fn drain_seconds(&self) -> u32 {
         self.task_drain_seconds.unwrap_or(30)
     }
+
+    /// Whether commands run in its container after each start.
+    pub fn has_start_hooks(&self) -> bool {
+        self.hooks.as_ref().is_some_and(|hooks| !hooks.post_start.is_empty())
+    }
 }
 
 /// Commands that run in a task's container, one after the other.

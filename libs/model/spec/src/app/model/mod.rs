@@ -27,7 +27,7 @@ pub use super::table::App;
 pub use checks::*;
 pub use container::*;
 pub(super) use extensions::ExtensionKind;
-pub use files::TaskFiles;
+pub use files::{SecretFile, TaskFiles};
 pub use lifecycle::*;
 pub use mirror::{FailoverPolicy, MirrorPolicy};
 pub use network::*;

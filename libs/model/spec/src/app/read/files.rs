@@ -1,10 +1,10 @@
-//! Parses `files`, `sharedVolumes` and `pinnedImages`.
+//! Parses `files`, `secretFiles`, `sharedVolumes` and `pinnedImages`.
 
 use base::ids::TreeId;
 
 use super::grammar::*;
 use super::json::JsonNode;
-use crate::app::model::{SharedVolume, TaskFiles};
+use crate::app::model::{SecretFile, SharedVolume, TaskFiles};
 
 pub(in crate::app) fn files(node: JsonNode<'_>) -> Option<Vec<TaskFiles>> {
     node.list(entry)
@@ -41,6 +41,17 @@ pub(in crate::app) fn shared_volume(node: JsonNode<'_>) -> Option<SharedVolume> 
     }
     let per_instance = flag("perInstance");
     Some(SharedVolume { name: name?, per_instance, target: target?, read_only, sub_path, no_copy, tree })
+}
+
+pub(in crate::app) fn secret_file(node: JsonNode<'_>) -> Option<SecretFile> {
+    let entry = node.object()?;
+    let mode = entry.optional("mode", short_text);
+    let [uid, gid] = ["uid", "gid"].map(|name| entry.optional(name, count));
+    let file = SecretFile { mode, uid, gid };
+    if file.permissions().is_none() {
+        return entry.field_error("mode", "must be permissions in octal, such as \"0440\"");
+    }
+    Some(file)
 }
 
 pub(in crate::app) fn owner(node: JsonNode<'_>) -> Option<String> {

@@ -210,6 +210,8 @@ app_fields! {
     54 run_to_completion "runToCompletion": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
         after "restart.attempts", extension Run;
     87 schedule "schedule": optional Box<AppSchedule>, read lifecycle::schedule, stored json, extension Run;
+    95 secret_files "secretFiles": omitted BTreeMap<String, SecretFile>,
+        read |node| node.map(super::read::files::secret_file), stored json, extension Run;
     37 secrets "secrets": omitted BTreeMap<String, Secret>, read |node| node.map(secret), stored json;
     /// The volumes of the app's group that its tasks mount.
     55 shared_volumes "sharedVolumes": omitted Vec<SharedVolume>,

@@ -21,6 +21,12 @@ pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     found.require(app.restart_in_place != Some(true) || can_stay, "/restartInPlace", message);
     let message = "needs an image, and cannot be combined with startOnAttach";
     found.require(app.hooks.is_none() || has_image && app.start_on_attach != Some(true), "/hooks", message);
+    for path in app.secret_files.iter().flat_map(|files| files.keys()) {
+        let mut volumes = app.container.iter().flat_map(|container| &container.volumes);
+        let is_mounted = volumes.any(|it| matches!(it, Volume::Secret { .. }) && it.container_path() == path);
+        let message = "needs an image, and each key has to be the containerPath of a secret's volume";
+        found.require(has_image && is_mounted, "/secretFiles", message);
+    }
     let has_host_path = app.container.iter().flat_map(|container| &container.volumes).any(
         |volume| matches!(volume, Volume::Host { host_path, mode: VolumeMode::Rw, .. } if host_path.starts_with('/')),
     );
