@@ -26,7 +26,9 @@ use tracing::info;
 use super::AgentLoop;
 use super::operations::{AgentEvent, Operations};
 use super::sandbox_collector::{SandboxChange, with_room};
-use super::task_trees::{fetch_files, fetch_image, prepare_saved_files, seed_volumes, time_to_restore};
+use super::task_trees::{
+    fetch_files, fetch_image, prepare_saved_files, seed_volumes, time_to_restore, user_of_machine,
+};
 use crate::core::{Effect, LaunchRequest};
 use crate::host::conditions::ConditionMonitor;
 use crate::launch::rights::LaunchSecrets;
@@ -159,7 +161,7 @@ impl Operations {
     ) {
         let (events, task) = (self.events.clone(), launch.task.clone());
         let progress = progress_sender(self.events.clone(), task.clone());
-        let fetching = self.run_launch_step(task, async move {
+        let fetching = self.run_launch_step(task, |_| async move {
             let FetchSources { rules, trees, saves_files } = sources;
             if !launch.app.fetch.is_empty() {
                 progress("fetching artifacts");
@@ -198,9 +200,9 @@ impl Operations {
         let progress = progress_sender(self.events.clone(), task.clone());
         let slow_launches = self.events.clone();
         let freezer = self.freezer.clone();
-        let starting = self.run_launch_step(task, async move {
+        let starting = self.run_launch_step(task, |cancelled| async move {
             let no_snapshot = freezer.admit_start(&volumes).await;
-            make_sandbox(kind, &launch, &disk, secrets).await?;
+            make_sandbox(&*runtime, &launch, &disk, secrets).await?;
             let volumes = StartingVolumes::label(disk, volumes).await;
             let started = match kind {
                 RuntimeKind::Docker => {
@@ -216,9 +218,9 @@ impl Operations {
             }
             let started = started?;
             drop(no_snapshot);
-            if launch.app.hooks.as_ref().is_some_and(|hooks| !hooks.post_start.is_empty()) {
+            if launch.app.has_start_hooks() {
                 progress("its postStart hook is running");
-                runtime.after_start(&launch.task).await?;
+                run_start_hooks(&*runtime, &launch.task, &cancelled).await?;
             }
             Ok(AgentEvent::Started(started))
         });
@@ -237,16 +239,21 @@ impl Operations {
     ) {
         let slow_launches = self.events();
         let freezer = self.freezer.clone();
-        let starting = self.run_launch_step(task.clone(), async move {
-            let no_snapshot = freezer.admit_start(&volumes).await;
-            let restarting = runtime.restart(&task, host_ports, reserved_ports, gate);
-            let started = start_container(restarting, Duration::ZERO, &slow_launches).await?;
-            drop(no_snapshot);
-            runtime.after_start(&task).await?;
-            Ok(AgentEvent::Started(started))
+        let (events, (task_lock, cancelled)) = (self.events(), self.begin_launch_step(&task));
+        self.spawn(async move {
+            // Only its hooks can be cancelled: the container is there in any case.
+            let starting = async {
+                let _guard = task_lock.lock().await;
+                let no_snapshot = freezer.admit_start(&volumes).await;
+                let restarting = runtime.restart(&task, host_ports, reserved_ports, gate);
+                let started = start_container(restarting, Duration::ZERO, &slow_launches).await?;
+                drop(no_snapshot);
+                run_start_hooks(&*runtime, &task, &cancelled).await?;
+                Ok(AgentEvent::Started(started))
+            };
+            let event = starting.await.unwrap_or_else(|error| AgentEvent::LaunchFailed(task, error));
+            drop(events.send(event).await);
         });
-        let events = self.events();
-        self.spawn(async move { drop(events.send(starting.await).await) });
     }
 
     /// Starts a simulated task, which has no files. There can be many at once. One that has no start delay is ready
@@ -265,21 +272,28 @@ impl Operations {
                 }
             }
             Poll::Pending => {
-                let starting = self.run_launch_step(task, starting);
+                let starting = self.run_launch_step(task, |_| starting);
                 self.spawn(async move { drop(events.send(starting.await).await) });
             }
         }
     }
 
-    /// Runs one step of a launch after earlier calls for the same task, until [`Self::cancel_launch`] cancels
-    /// it.
-    fn run_launch_step(
+    /// Returns what a step waits for before it begins, and what [`Self::cancel_launch`] tells it by.
+    fn begin_launch_step(&mut self, task: &TaskId) -> (Arc<tokio::sync::Mutex<()>>, CancellationToken) {
+        let cancelled = CancellationToken::new();
+        self.launches.insert(task.clone(), cancelled.clone());
+        (self.task_lock(task), cancelled)
+    }
+
+    /// Runs one step of a launch after earlier calls for the same task, until [`Self::cancel_launch`] cancels it. A step that sees
+    /// the cancellation itself may still give a result.
+    fn run_launch_step<Step: Future<Output = Result<AgentEvent, RuntimeError>> + Send + 'static>(
         &mut self,
         task: TaskId,
-        step: impl Future<Output = Result<AgentEvent, RuntimeError>> + Send + 'static,
+        step: impl FnOnce(CancellationToken) -> Step,
     ) -> Pin<Box<dyn Future<Output = AgentEvent> + Send>> {
-        let (task_lock, cancelled) = (self.task_lock(&task), CancellationToken::new());
-        self.launches.insert(task.clone(), cancelled.clone());
+        let (task_lock, cancelled) = self.begin_launch_step(&task);
+        let step = step(cancelled.clone());
         Box::pin(async move {
             let locked_step = async {
                 let _guard = task_lock.lock().await;
@@ -313,6 +327,16 @@ impl Operations {
     }
 }
 
+/// Runs the `postStart` hooks, unless the task is killed meanwhile. It then counts as started: its container may have written
+/// data, and gets its time to stop.
+async fn run_start_hooks(
+    runtime: &dyn Runtime,
+    task: &TaskId,
+    cancelled: &CancellationToken,
+) -> Result<(), RuntimeError> {
+    cancelled.run_until_cancelled(runtime.after_start(task)).await.unwrap_or(Ok(()))
+}
+
 /// Creates the sandbox of a task and fetches the app's artifacts into it. They may take `bytes_max`.
 pub(super) async fn fetch_artifacts(
     runtime: &dyn Runtime,
@@ -321,7 +345,7 @@ pub(super) async fn fetch_artifacts(
     rules: &FetchRules,
     bytes_max: u64,
 ) -> Result<(), RuntimeError> {
-    let users = make_sandbox(runtime.kind(), launch, disk, LaunchSecrets::default()).await?;
+    let users = make_sandbox(runtime, launch, disk, LaunchSecrets::default()).await?;
     let fetched = sandbox::fetch(&launch.sandbox, &launch.app.fetch, &users, rules, bytes_max).await;
     fetched.map_err(|error| {
         let reason = format!("{NO_SANDBOX}: {error}");
@@ -336,7 +360,7 @@ pub(super) async fn fetch_artifacts(
 /// artifacts are fetched and stored. A thread of the async runtime must not wait for a disk that hangs: it has few, and the agent
 /// would fall silent.
 async fn make_sandbox(
-    kind: RuntimeKind,
+    runtime: &dyn Runtime,
     launch: &LaunchSpec,
     disk: &Arc<DataDir>,
     secrets: LaunchSecrets,
@@ -351,7 +375,8 @@ async fn make_sandbox(
         )));
     }
     rights::check_name_services(launch).await?;
-    let (disk, app) = (disk.clone(), launch.app.clone());
+    let of_image = if secrets.needs_user() { runtime.files_user(launch).await? } else { None };
+    let (kind, disk, app) = (runtime.kind(), disk.clone(), launch.app.clone());
     let (sandbox, volumes) = (launch.sandbox.clone(), launch.volumes.clone());
     let (task, may_change_runtime) = (launch.task.of_container(0), !launch.no_new_privs);
     let (part, shared) = (launch.part.clone(), launch.shared_volumes.clone());
@@ -388,7 +413,8 @@ async fn make_sandbox(
         if kind == RuntimeKind::Process && rustix::process::geteuid().is_root() {
             disk.volumes().hand_over(&volumes, &app, owner, &cancelled)?;
         }
-        secrets.write(&sandbox, kind, owner)?;
+        let container_user = of_image.map_or_else(|| user_of_machine(kind, user), Ok)?;
+        secrets.write(&sandbox, kind, owner, container_user)?;
         Ok(users)
     };
     let made =

@@ -49,6 +49,11 @@ impl LocalTask {
                 cx.effects.push(Effect::CancelLaunch(self.id().clone()));
                 self.report_state(TaskState::Killing, "", cx);
             }
+            // A hook may never end.
+            Phase::Restarting if self.app.as_ref().is_some_and(|app| app.has_start_hooks()) => {
+                cx.effects.push(Effect::CancelLaunch(self.id().clone()));
+                self.report_state(TaskState::Killing, "", cx);
+            }
             _ => {
                 self.report_state(TaskState::Killing, "", cx);
             }
