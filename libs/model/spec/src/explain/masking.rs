@@ -18,6 +18,12 @@ pub(super) const HARMLESS_BYTES_MAX: usize = 5;
 const WORD: &str = r#"(?:"[^"]*"|'[^']*'|[^\s'"])+"#;
 
 static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| pattern(NAMES));
+/// An argument that only says where something listens: an address with its port, or a URL of this machine.
+static PLACE: LazyLock<Regex> = LazyLock::new(|| {
+    let host = r"(?:localhost|[\d.]{7,15}|\[[\d:]+\])";
+    pattern(&format!(r"^(?:{host}?:\d{{1,5}}|https?://{host}(?::\d{{1,5}})?(?:/[a-z_/-]{{0,12}})?)$"))
+});
+static WORDS: LazyLock<Regex> = LazyLock::new(|| pattern(WORD));
 /// People leave `/` and `@` in passwords unencoded, so this goes to the last `@`.
 static IN_URL: LazyLock<Regex> = LazyLock::new(|| pattern(r"(://[^\s:/]*:)\S+@"));
 /// The group is what comes before a secret.
@@ -42,6 +48,22 @@ pub fn mask_text(text: &str) -> String {
     IN_TEXT.replace_all(&mask_urls(text), format!("${{1}}{HIDDEN_VALUE}")).into_owned()
 }
 
+/// Masks the command of a check, which often logs in. Only the places that it asks stay.
+fn mask_check(command: &str) -> String {
+    let words = Vec::from_iter(WORDS.find_iter(command).map(|word| word.as_str().trim_matches(['"', '\''])));
+    // A number after an option may be a password too.
+    let has_password = mask_text(&words.join(" ")).contains(HIDDEN_VALUE);
+
+    let mut shown = Vec::new();
+    for (position, word) in words.iter().enumerate() {
+        let follows_option = position > 0 && ["-p", "--port"].contains(&words[position - 1]);
+        let is_port = follows_option && !has_password && word.parse::<u16>().is_ok();
+        shown.push(if is_port || PLACE.is_match(word) { word } else { HIDDEN_VALUE });
+    }
+    shown.dedup();
+    shown.join(" ")
+}
+
 /// Whether a variable, a label or an option has a name like those of passwords.
 pub(super) fn is_secret_name(name: &str) -> bool {
     SECRET_NAME.is_match(name)
@@ -59,13 +81,13 @@ pub(super) fn mask_field(path: &str, value: &mut Value) {
             }
         }
         Value::Array(items) => items.iter_mut().for_each(|item| mask_field(path, item)),
+        Value::String(text) if path.ends_with("command.value") => *text = mask_check(text),
         Value::String(text) => {
             let has = |names: &[&str]| path.split(['.', '[']).any(|step| names.contains(&step));
             let is_hidden = if has(&["env", "environment", "requestHeaders"]) {
                 text.len() > HARMLESS_BYTES_MAX || SECRET_NAME.is_match(path)
-            } else if has(&["args", "argv"]) || path.ends_with("command.value") {
-                // The command of a check repeats its `argv`, and often logs in.
-                !text.starts_with("--") && text.len() > 2
+            } else if has(&["args", "argv"]) {
+                !text.starts_with("--") && text.len() > 2 && !PLACE.is_match(text)
             } else {
                 // Traefik's keys have the names of routers in the middle.
                 let name = path.rsplit('.').next().unwrap_or_default();
@@ -112,8 +134,20 @@ mod tests {
     }
 
     #[test]
+    fn a_check_shows_only_where_it_asks() {
+        for (command, shown) in [
+            ("curl -f http://localhost:8001/health || exit 1", "* http://localhost:8001/health *"),
+            ("'pg_isready' '-p' '5433'", "* 5433"),
+            ("'sshpass' '-p' '1234' 'ssh'", "*"),
+            ("ping 'a :1234 b' 1234 http://localhost/?key=1", "*"),
+        ] {
+            assert_eq!(mask_check(command), shown.replace('*', HIDDEN_VALUE));
+        }
+    }
+
+    #[test]
     fn harmless_values_stay() {
-        let document = json!({"env": {"LEVEL": "debug"}, "cmd": "mkdir -p a && serve --port 80 http://b:81/c", "args": ["--workers=4"],
+        let document = json!({"env": {"LEVEL": "debug"}, "cmd": "mkdir -p a && serve --port 80 http://b:81/c", "args": ["--workers=4", "0.0.0.0:8001"],
             "image": "keycloak:26@sha256:ab", "secrets": {"password": {"source": "shop/key"}}});
         assert!(document_changes(&json!({}), &document).iter().all(|change| change.masked() == *change));
     }
