@@ -38,6 +38,8 @@ const BESIDE_MILLIS: u64 = 1_000;
 const LASTING_MILLIS: u64 = 30_000;
 /// Errors still go on if they stand out in this much of the recent past.
 const RECENT_MILLIS: u64 = 10_000;
+/// So many errors close together begin a doubt, if they are unusual.
+const DOUBTFUL_ERRORS: f64 = 2.0;
 /// A doubt ends after this time without an error, or after so many good answers.
 const QUIET_MILLIS: u64 = 15_000;
 const QUIET_REQUESTS: f64 = 30.0;
@@ -463,7 +465,12 @@ impl Trial {
     }
 
     fn report(&self) -> TrialReport {
-        let stands_out = self.judged.may_be_worse_than(self.expected()) || self.has_clear_streak();
+        // However many good answers came before, a few errors in a row may be the first visits to a broken page.
+        let has_begun =
+            |it: &Streak| it.all.errors >= DOUBTFUL_ERRORS && it.all.may_be_worse_than(self.expected());
+        let stands_out = self.judged.may_be_worse_than(self.expected())
+            || self.has_clear_streak()
+            || self.streak.as_ref().is_some_and(has_begun);
         let is_in_doubt = stands_out && self.good_since_error < QUIET_REQUESTS && self.failure.is_none();
         TrialReport {
             change: self.change,
@@ -484,4 +491,23 @@ fn failed(app: &AppId, tally: Tally) -> String {
         "{:.0}% of the requests to {app} got an error: {errors:.0} of {requests:.0}",
         100.0 * tally.share()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_late_errors_begin_a_doubt_that_good_answers_end() {
+        let (app, mut trial) = (AppId::parse("/web").unwrap(), Trial::default());
+        let mut is_in_doubt_after = |second: u64, requests, errors| {
+            let round = Round { new: Answers { requests, errors }, is_undisturbed: true, ..Round::default() };
+            trial.add(&app, &round, Timestamp::from_millis(second * 1000));
+            trial.report().doubt_until.is_some()
+        };
+        assert!(!is_in_doubt_after(1, 300, 0));
+        assert!(!is_in_doubt_after(2, 4, 1), "one error is bad luck");
+        assert!(is_in_doubt_after(3, 4, 1));
+        assert!(!is_in_doubt_after(4, 20, 0));
+    }
 }
