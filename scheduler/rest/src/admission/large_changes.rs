@@ -127,9 +127,9 @@ fn changes_many_apps(state: &State, command: &Command) -> bool {
             group.is_some_and(|group| state.apps_below(group.as_str()).nth(MANY_APPS - 1).is_some())
                 || *force && apps.any(|app| is_large(state.deployment_of(app)))
         }
-        Command::CancelDeployment { id } | Command::RevertDeployment { id, .. } => {
-            is_large(state.deployments.get(id))
-        }
+        Command::CancelDeployment { id }
+        | Command::RevertDeployment { id, .. }
+        | Command::TakeBackDeployment { id, .. } => is_large(state.deployments.get(id)),
         _ => false,
     }
 }

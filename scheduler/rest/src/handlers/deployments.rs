@@ -55,7 +55,7 @@ pub(crate) async fn cancel(api: &ApiContext, request: &ApiRequest, id: &str) -> 
         changes::execute(api, Command::CancelDeployment { id }).await?;
         return Ok(response::plain(StatusCode::ACCEPTED, ""));
     }
-    let revert = Command::RevertDeployment { id, deployment: DeploymentId(Uuid::new_v4()) };
+    let revert = api.cluster.state().command_to_revert(id, DeploymentId(Uuid::new_v4()));
     changes::check_step_count(&api.cluster.unrestricted().state(), &revert)?;
     match changes::propose(api, revert).await? {
         Outcome::Deployed { id, version } => {

@@ -40,6 +40,24 @@ async fn every_change_of_a_project_is_a_release_and_scalings_replace_each_other(
 }
 
 #[tokio::test]
+async fn a_cancelled_deployment_is_a_rollback_even_if_another_release_has_followed() {
+    let master = TestMaster::new(1).await;
+    let mut worker = service("work");
+    worker["id"] = "/shop/worker".into();
+    master.put("/v1/release?release=first", json!({"apps": [service("one"), worker]})).await.expect(200);
+    let waiting = json!({"cmd": "two", "instances": 1, "cpus": 512});
+    let made = master.call("PATCH", "/v2/apps/shop/web", waiting.to_string()).await.expect(200);
+    patch(&master, "/shop/worker", json!({"cmd": "work more"})).await;
+
+    let cancel = format!("/v2/deployments/{}", made["deploymentId"].as_str().unwrap());
+    master.call("DELETE", &cancel, String::new()).await.expect(200);
+    let list = master.get("/v1/releases/shop").await.expect(200);
+    let [cancelled, _, waited, _] = &list["releases"].as_array().unwrap()[..] else { panic!("{list}") };
+    assert_eq!((&cancelled["current"], &cancelled["changed"]), (&json!(true), &json!(["/shop/web"])));
+    assert_eq!(waited["rolledBack"], true);
+}
+
+#[tokio::test]
 async fn a_version_that_the_masters_do_not_know_has_not_succeeded() {
     let master = TestMaster::new(1).await;
     let made = master.put("/v2/apps/shop/web", service("one")).await.expect(201);

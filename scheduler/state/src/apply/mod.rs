@@ -88,6 +88,7 @@ impl ApplyContext<'_> {
             Command::Deploy(deploy) => self.deploy(deploy.id, |_| Ok(deploy.into())),
             Command::CancelDeployment { id } => self.cancel_deployment(&id),
             Command::RevertDeployment { id, deployment } => self.revert_deployment(&id, deployment),
+            Command::TakeBackDeployment { id, deployment } => self.take_back_deployment(&id, deployment),
             // Another member may have stopped since the control loop has decided.
             Command::KillTasks { tasks, wipe, reason: reason @ crate::KillReason::Drained } => {
                 self.kill_tasks(&self.state.within_budget(&tasks), wipe, reason)

@@ -143,6 +143,9 @@ pub enum Command {
     Machine(super::MachineCommand),
     /// Records for good that a change is bad.
     RecordFailure(Box<super::ReleaseFailure>),
+    /// Reverts a deployment as a rollback: no later rollback picks what it had deployed, and it is a release even if it leads to none
+    /// that has worked.
+    TakeBackDeployment { id: DeploymentId, deployment: DeploymentId },
 }
 
 impl Command {

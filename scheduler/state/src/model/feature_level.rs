@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use base::ids::DeploymentId;
 use base::releases::{LEVEL_MARK, OLDEST_LEVEL, level_in};
 use mutants::Mutant;
 
@@ -83,6 +84,15 @@ impl State {
         self.masters.feature_level()
     }
 
+    /// Returns the command for a person who cancels the deployment `id`.
+    pub fn command_to_revert(&self, id: DeploymentId, deployment: DeploymentId) -> Command {
+        if self.feature_level().reads_newest() {
+            Command::TakeBackDeployment { id, deployment }
+        } else {
+            Command::RevertDeployment { id, deployment }
+        }
+    }
+
     /// Checks that a master which wants to join reads what all others read. Otherwise it would take the cluster back to
     /// a lower level.
     pub fn check_level_of(&self, info: &MasterInfo) -> Result<(), RefusalReason> {
@@ -115,6 +125,7 @@ impl Command {
             Command::Backup(BackupCommand::Enable(settings)) => settings.is_off,
             Command::Access(AccessCommand::SetOpening { .. })
             | Command::RecordFailure(_)
+            | Command::TakeBackDeployment { .. }
             | Command::Volume(VolumeCommand { step: VolumeStep::NoteHostPath(_), .. }) => true,
             _ => false,
         };

@@ -88,6 +88,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         super::backups::use_host_path(&mut test);
         super::whole_releases::use_repository(&mut test);
         super::whole_releases::use_history(&mut test);
+        super::whole_releases::use_cancellation(&mut test);
         use_forced_stop(&mut test);
         let request = RunRequest { belongs_to_client: true, ..RunRequest::of(job_id("spare")) };
         test.run_job(request.into());

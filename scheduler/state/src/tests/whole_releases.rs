@@ -124,6 +124,24 @@ pub(super) fn use_history(test: &mut TestState) {
     test.run(Command::RecordFailure(ReleaseFailure { version, app, symptom, cause, at: version }.into()));
 }
 
+/// Deploys an app whose secret has a mode, and takes that back.
+pub(super) fn use_cancellation(test: &mut TestState) {
+    let files = json!({"/key": {"mode": "0400", "uid": 70}});
+    let docker = json!({"image": "web", "forcePullImage": false, "privileged": false, "parameters": []});
+    let container =
+        json!({"type": "DOCKER", "docker": docker, "volumes": [{"containerPath": "/key", "secret": "key"}]});
+    let secrets = json!({"key": {"source": "key"}});
+    let fields = json!({"container": container, "secrets": secrets, "secretFiles": files});
+    let secret = SecretRecord { sealed: vec![1], ..SecretRecord::default() };
+    test.run(Command::Access(AccessCommand::PutSecret { name: "key".into(), secret }));
+    let change = test.change(vec![app("/keyed", fields)]);
+    let id = change.id;
+    let outcome = test.run(Command::Deploy(change));
+    assert!(matches!(outcome, Outcome::Deployed { .. }), "{outcome:?}");
+    let deployment = test.change(Vec::new()).id;
+    assert!(matches!(test.run(Command::TakeBackDeployment { id, deployment }), Outcome::Deployed { .. }));
+}
+
 /// Deploys a group from a repository, repeats its app, and removes it again. Its volume remembers the repository.
 pub(super) fn use_repository(test: &mut TestState) {
     let volume = spec::task::volumes::VolumeKey::first_of_shared("/blog/data");

@@ -46,7 +46,9 @@ impl Checks {
                     }
                     deploy.remove.iter().for_each(|app| drop(self.expected.remove(app)));
                 }
-                Command::RevertDeployment { .. } => self.record_revert(entry, *version),
+                Command::RevertDeployment { .. } | Command::TakeBackDeployment { .. } => {
+                    self.record_revert(entry, *version)
+                }
                 Command::Group(GroupCommand::Deploy(change)) => self.record_group_change(change),
                 Command::Group(GroupCommand::CountDown { group, .. }) => {
                     self.expected.retain(|app, _| !group.contains(app.as_str()))

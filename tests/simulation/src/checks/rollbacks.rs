@@ -11,7 +11,7 @@ impl Checks {
     pub(super) fn check_reverts(&mut self, now: Millis, entry: &ObservedEntry) {
         for event in entry.applied.events.iter() {
             let Event::DeploymentStarted { deployment } = event else { continue };
-            let is_its_own = |command: &Command| matches!(command, Command::RevertDeployment { deployment: id, .. } if *id == deployment.id);
+            let is_its_own = |command: &Command| matches!(command, Command::RevertDeployment { deployment: id, .. } | Command::TakeBackDeployment { deployment: id, .. } if *id == deployment.id);
             let failure = deployment.reverts.as_ref().and_then(|reverted| reverted.failure.as_ref());
             let Some(app) = failure.and_then(|failure| failure.task.app()) else { continue };
             if !entry.batch.commands.iter().any(is_its_own) || entry.after.app(app).is_none() {

@@ -76,6 +76,7 @@ impl Checks {
                     | Command::Deploy(_)
                     | Command::Group(_)
                     | Command::RevertDeployment { .. }
+                    | Command::TakeBackDeployment { .. }
                     | Command::ForgetAgent { .. }
                     | Command::Machine(state::MachineCommand::Forget { .. })
                     | Command::Job(JobCommand::Remove { .. })

@@ -177,7 +177,7 @@ fn command_for(state: &State, request: &SimRequest, id: DeploymentId) -> Option<
         }
         ClientAction::Revert => {
             let id = *state.deployments.keys().next()?;
-            return Some(Command::RevertDeployment { id, deployment: deploy.id });
+            return Some(state.command_to_revert(id, deploy.id));
         }
         ClientAction::Retry => {
             let mut stopped = state.deployments.values().filter(|deployment| deployment.is_stopped());

@@ -55,6 +55,7 @@ impl ApplyContext<'_> {
             ) => self.check_path(group.as_str()),
             Command::CancelDeployment { id }
             | Command::RevertDeployment { id, .. }
+            | Command::TakeBackDeployment { id, .. }
             | Command::RetryDeployment { id } => {
                 let Some(deployment) = self.state.deployments.get(id) else { return Ok(()) };
                 deployment.actions().try_for_each(|action| app(&action.app))?;

@@ -65,7 +65,7 @@ impl State {
         let change = match command.change() {
             Command::Deploy(deploy) => deploy.clone().into(),
             Command::Group(GroupCommand::Deploy(change)) => self.resolve_for(command, change).ok()?,
-            Command::RevertDeployment { id, deployment } => {
+            Command::RevertDeployment { id, deployment } | Command::TakeBackDeployment { id, deployment } => {
                 deployments::reversal(self, self.deployments.get(id)?, *deployment)
             }
             _ => return None,

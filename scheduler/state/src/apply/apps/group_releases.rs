@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use base::ids::GroupId;
+use base::ids::{DeploymentId, GroupId};
 use mutants::Mutant;
 use spec::app::{App, StoredApp};
 use spec::job::Job;
@@ -74,6 +74,39 @@ impl ApplyContext<'_> {
         for group in groups {
             self.state.adopt_jobs(&group, &adopted);
             self.state.record_release(group, &by, &request.note, &parts);
+        }
+        self.state.trim_releases(ALL_RELEASES_BYTES_MAX);
+        Ok(outcome)
+    }
+
+    /// Reverts a deployment, and keeps the history as after any other rollback.
+    pub(in crate::apply) fn take_back_deployment(
+        &mut self,
+        id: &DeploymentId,
+        by: DeploymentId,
+    ) -> Result<Outcome, RefusalReason> {
+        let reverted = self.state.deployments.get(id).ok_or(RefusalReason::NoDeployment(*id))?.clone();
+        let restored = self.state.definitions_before(&reverted).filter_map(|(_, before)| before);
+        let targets = Vec::from_iter(restored.map(|app| (app.id.clone(), app.config_version())));
+        let outcome = self.revert_deployment(id, by)?;
+        // It was a rollback itself, and goes on.
+        if self.state.deployments.contains_key(id) {
+            return Ok(outcome);
+        }
+
+        for (app, target) in targets {
+            if let Some(entry) = self.entry_mut(&app) {
+                entry.reject_after(target);
+            }
+        }
+        // Where the revert has led to an earlier release, it is recorded already, and this adds nothing.
+        let message = "Cancel a deployment".to_owned();
+        let note = ReleaseNote { message, is_implicit: true, ..ReleaseNote::default() };
+        let author = self.requester.as_ref().map_or_else(|| "".into(), |it| it.name.clone());
+        for group in self.releases_before(&reverted).into_keys() {
+            if self.state.has_group(group.as_str()) && !self.state.releases_of_group(&group).is_empty() {
+                self.state.record_release(group, &author, &note, &ReleaseParts::default());
+            }
         }
         self.state.trim_releases(ALL_RELEASES_BYTES_MAX);
         Ok(outcome)

@@ -62,6 +62,11 @@ impl AppEntry {
         self.rejected.iter().find(|rejected| rejected.config == config)
     }
 
+    /// Whether tasks have failed, and no version has ever worked.
+    pub fn has_only_failed(&self) -> bool {
+        self.stable_version.is_none() && self.earlier_stable.is_empty() && self.has_failed()
+    }
+
     /// Records that a configuration has failed or was rolled back. The first failure stays.
     pub(crate) fn reject(&mut self, config: Timestamp, failure: Option<ReleaseFailure>) {
         match self.rejected.iter_mut().find(|rejected| rejected.config == config) {
@@ -145,7 +150,9 @@ impl State {
         let mut next = u64::MAX;
         self.releases_of_group(group).iter().rev().filter(move |release| {
             let is_next = release.number <= next;
-            next = release.returns_to.filter(|_| is_next).unwrap_or(next);
+            if is_next && let Some(target) = release.returns_to {
+                next = target;
+            }
             is_next
         })
     }
@@ -189,7 +196,7 @@ impl State {
         let mut reached = None;
         self.lineage(&group).filter(move |release| {
             let is_current = reached == Some(release.number) || self.is_current_release(&group, release);
-            reached = release.returns_to.filter(|_| is_current);
+            reached = if is_current { release.returns_to } else { None };
             !is_current && is_sound(release)
         })
     }
