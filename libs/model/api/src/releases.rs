@@ -198,10 +198,11 @@ impl ReleaseOrigin {
 }
 
 impl GroupReleaseInfo {
-    /// Returns the names of the changed and removed apps within their `group`.
+    /// Returns the names of the changed and removed apps within their `group`. A change that the next `up` would undo is marked.
     pub fn changes(&self, group: &str) -> String {
         let name = |id: &String| id.strip_prefix(group).unwrap_or(id).trim_start_matches('/').to_owned();
         let removed = self.removed.iter().map(|id| format!("{} (removed)", name(id)));
-        self.changed.iter().map(name).chain(removed).collect::<Vec<_>>().join(", ")
+        let names = self.changed.iter().map(name).chain(removed).collect::<Vec<_>>().join(", ");
+        if self.implicit { format!("{names} (not from a file)") } else { names }
     }
 }

@@ -199,7 +199,10 @@ impl Speaker<'_> {
             ),
             FailureKind::Failing(count) => {
                 let told = format!("{app} has failed {count} times. It keeps restarting {keeps_restarting}");
-                if !self.created_apps().contains(&app) {
+                let is_new = self.created_apps().contains(&app);
+                if !is_new && self.case.state.app(app).is_some_and(|entry| entry.has_only_failed()) {
+                    ending_with(format!("{told}; to see the failures"), self.status())
+                } else if !is_new {
                     ending_with(format!("{told}; to roll back"), self.cancel())
                 } else if self.case.change.apps.len() == 1 {
                     ending_with(format!("{told}; to remove the new app"), format!("clusterctl remove {app}"))

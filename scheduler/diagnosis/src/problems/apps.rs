@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::ids::AgentId;
 use base::time::Timestamp;
-use state::{AppEntry, Condition, REPEATED_FAILURES_MIN, State};
+use state::{AppEntry, Condition, GroupRelease, REPEATED_FAILURES_MIN, State, Symptom};
 
 use super::{
     ClusterView, EXPECTED_MILLIS, Problem, ProblemCause, ProblemKind, Severity, SilentCounts, SilentTasks,
@@ -59,11 +59,28 @@ pub(super) fn deployment_problems(view: ClusterView<'_>) -> Vec<Problem> {
         .collect()
 }
 
+/// Returns the problem of an app. It names the release that the leader has found to crash.
 pub(super) fn app_problem(
     view: ClusterView<'_>,
     entry: &AppEntry,
     silent_tasks: &SilentTasks,
 ) -> Option<Problem> {
+    let mut problem = problem_of_tasks(view, entry, silent_tasks)?;
+    let has_crashed = |release: &&Arc<GroupRelease>| {
+        let failure = release.failure.as_ref();
+        release.version == entry.app.config_version()
+            && failure.is_some_and(|it| it.symptom == Symptom::Crashes && it.app == entry.app.id)
+    };
+    if repeated_failure(entry, view.now).is_some()
+        && let Some(release) = view.state.releases_around(&entry.app.id).iter().find(has_crashed)
+    {
+        problem.reason =
+            ProblemReason::OfFailedRelease { release: release.title(), reason: problem.reason.into() };
+    }
+    Some(problem)
+}
+
+fn problem_of_tasks(view: ClusterView<'_>, entry: &AppEntry, silent_tasks: &SilentTasks) -> Option<Problem> {
     let ClusterView { state, reports, agents, now, .. } = view;
     let (id, last) = (&entry.app.id, entry.failures.last());
     let silent = silent_tasks.of_app(id);

@@ -169,7 +169,9 @@ impl<'a> KnownCauses<'a> {
 
     fn of_app(&self, app: &AppId, reason: &ProblemReason) -> Vec<usize> {
         match reason {
-            ProblemReason::Serving { reason, .. } => self.of_app(app, reason),
+            ProblemReason::Serving { reason, .. } | ProblemReason::OfFailedRelease { reason, .. } => {
+                self.of_app(app, reason)
+            }
             ProblemReason::OnAbsentAgents { .. } => self.absent_with_tasks(app),
             ProblemReason::Wait(wait) => self.of_wait(app, wait),
             _ => Vec::new(),

@@ -142,6 +142,8 @@ pub enum ProblemReason {
     Wait(Box<WaitReason>),
     #[error("{serving}/{wanted} ready: {reason}")]
     Serving { serving: usize, wanted: u32, reason: Box<Self> },
+    #[error("{release} has failed: {reason}")]
+    OfFailedRelease { release: String, reason: Box<Self> },
     #[error(
         "{agents} ({tasks} task{} affected{})",
         only_if(*.tasks != 1, "s"),
@@ -370,6 +372,7 @@ impl ProblemReason {
             Self::AfterShortage { reason, .. }
             | Self::Replaceable { reason, .. }
             | Self::TaskStays { reason, .. }
+            | Self::OfFailedRelease { reason, .. }
             | Self::Serving { reason, .. } => reason.commands(),
             Self::Machine { advice: Some(advice), .. } => advice.commands(),
             Self::Wait(reason) => reason.commands(),

@@ -172,6 +172,8 @@ pub(super) fn for_wait(
             advice.and(Advice::RemoveApp(app.clone()))
         }
         Some(one) if is_created(app) => advice.and(Advice::EndDeployment(one.id)),
+        // To go back would only bring another version that fails.
+        Some(_) if state.app(app).is_some_and(|entry| entry.has_only_failed()) => advice,
         Some(deployment) => or_take_back(advice, deployment),
         None => advice,
     })

@@ -208,7 +208,7 @@ fn tasks_wait_only_for_the_answers_that_clients_have_got() {
 }
 
 #[test]
-fn a_task_that_an_ingress_uses_ends_when_it_is_drained_or_after_half_a_minute() {
+fn a_task_that_an_ingress_uses_ends_when_it_is_drained_or_after_its_limit() {
     let (mut cluster, id) = settled(json!({"taskKillDelaySeconds": 0}));
     let ip = |cluster: &TestCluster, task: &Task| cluster.state.agents[&task.agent].info.ip;
     let mut all = std::collections::BTreeSet::new();
@@ -229,6 +229,11 @@ fn a_task_that_an_ingress_uses_ends_when_it_is_drained_or_after_half_a_minute() 
     cluster.run(25_000);
     assert_eq!(ending(&cluster), 1);
     cluster.assert_settles_within(10_000, &id, 2);
+
+    cluster.deploy(vec![web(json!({"taskKillDelaySeconds": 0, "taskDrainSeconds": 6, "instances": 1}))]);
+    cluster.run(4_000);
+    assert_eq!(ending(&cluster), 1);
+    cluster.assert_settles_within(4_000, &id, 1);
 }
 
 #[test]

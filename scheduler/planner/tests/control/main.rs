@@ -266,6 +266,7 @@ impl TestCluster {
             Condition::Running if self.failing.contains(app) || self.is_failing_command(task) => {
                 TaskState::Failed
             }
+            Condition::Running if task.app.cmd.as_deref() == Some("set up") => TaskState::Finished,
             Condition::Running if task.id.run().is_some() && task.app.cmd.as_deref() != Some("sleep") => {
                 TaskState::Finished
             }

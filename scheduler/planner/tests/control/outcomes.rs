@@ -101,6 +101,19 @@ fn a_new_app_has_succeeded_only_after_its_watch_and_the_same_definition_again_is
 }
 
 #[test]
+fn a_change_right_after_the_end_of_a_deployment_has_not_waited_for_that() {
+    let mut cluster = TestCluster::new(1, 1);
+    cluster.deploy(vec![with_cmd("/a", "good")]);
+    cluster.run(10_000);
+    let (at, events) = (cluster.now, cluster.events.clone());
+    let last = [Arc::new(AppliedEntry { index: 0, previous_index: 0, at, events })];
+    let has_waited = |version| {
+        Ending::find(&last, &Change { version, apps: vec![id("/a")], ..Change::default() }).is_some()
+    };
+    assert_eq!([Timestamp::from_millis(at.millis() - 1), at].map(has_waited), [true, false]);
+}
+
+#[test]
 fn a_new_app_that_crashes_fails_at_the_limit_or_else_after_ten_seconds() {
     for (failures_max, latest) in [(3, 4), (0, 12)] {
         let mut cluster = running(vec![with_cmd("/a", "good")]);
@@ -111,6 +124,55 @@ fn a_new_app_that_crashes_fails_at_the_limit_or_else_after_ten_seconds() {
         assert_eq!(blame(&outcome), (FailureKind::Unstable, "/b"));
         assert!((latest - 3..=latest).contains(&seconds), "{seconds}");
     }
+}
+
+#[test]
+fn no_advice_leads_back_to_a_version_that_has_never_worked() {
+    let mut cluster = running(vec![with_cmd("/a", "good")]);
+    cluster.failing_commands.insert("crash again".to_owned());
+    let checked = |cmd| app("/b", json!({"cmd": cmd, "healthChecks": super::convergence::check("TCP")}));
+    Client::deploy(&mut cluster, vec![checked("crash")]).wait(&mut cluster);
+
+    let (outcome, _) = Client::deploy(&mut cluster, vec![checked("crash again")]).wait(&mut cluster);
+    cluster.run(60_000);
+    assert_eq!(outcome.words.next.as_deref(), Some("clusterctl status /b"));
+    let problems = super::problems::found(&cluster, false);
+    assert!(
+        !problems.is_empty() && problems.iter().all(|it| !it.reason.to_string().contains("cancel")),
+        "{problems:?}"
+    );
+}
+
+#[test]
+fn the_problem_of_a_crashing_service_names_its_failed_release() {
+    let mut cluster = running(vec![with_cmd("/a", "good")]);
+    let put = vec![state::PutApp::replacing_current(&cluster.state, service("web", "crash", json!({})))];
+    let change = state::GroupDeploy {
+        deploy: state::Deploy { put, ..state::Deploy::new(base::ids::DeploymentId(Default::default())) },
+        request: state::GroupRequest::Apps,
+        address: base::ids::GroupId::root(),
+        if_match: None,
+        release: Some(Default::default()),
+        parts: Default::default(),
+    };
+    cluster.apply(vec![Command::Group(state::GroupCommand::Deploy(change.into()))]);
+    cluster.run(30_000);
+
+    let (app, symptom) = (id("/shop/web"), state::Symptom::Crashes);
+    let version = cluster.state.app(&app).unwrap().app.version;
+    let failure = state::ReleaseFailure { version, app, symptom, cause: "it exits".into(), at: cluster.now };
+    cluster.apply(vec![Command::RecordFailure(failure.into())]);
+    let reason = super::problems::found(&cluster, false)[0].reason.to_string();
+    assert!(reason.starts_with("release 1 has failed: 0/1 ready"), "{reason}");
+}
+
+#[test]
+fn a_service_that_only_sets_something_up_is_told_how_it_may_exit() {
+    let mut cluster = TestCluster::new(1, 1);
+    let (outcome, _) =
+        Client::deploy(&mut cluster, vec![service("init", "set up", json!({}))]).wait(&mut cluster);
+    let cure = "service init exits with 0; if the service is meant to exit, give it `restart: on-failure`";
+    assert_eq!(outcome.words.message, cure);
 }
 
 #[test]

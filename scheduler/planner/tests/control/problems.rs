@@ -24,7 +24,7 @@ pub(super) fn listed(cluster: &TestCluster) -> Vec<(String, String)> {
     found(cluster, false).into_iter().map(|problem| (problem.name, problem.reason.to_string())).collect()
 }
 
-fn found(cluster: &TestCluster, is_public: bool) -> Vec<Problem> {
+pub(super) fn found(cluster: &TestCluster, is_public: bool) -> Vec<Problem> {
     found_with(cluster, is_public, &ObservedConditions::default())
 }
 
