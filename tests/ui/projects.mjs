@@ -116,6 +116,20 @@ async function protectData(page) {
   await checkBothThemes(page);
 }
 
+/** The advice of the refusal can be followed on the page. */
+async function restartProtected(page) {
+  await settled('wiki');
+  await rest('PUT', '/v1/protection/wiki');
+  await page.goto('/ui/app/wiki/db');
+  await send(page, 'Restart');
+  const notice = page.locator('#notice', { hasText: 'is protected' });
+  assert.doesNotMatch(await notice.innerText(), /--override/);
+  await notice.getByRole('button', { name: 'Override the protection' }).click();
+  await page.locator('#notice', { hasText: 'Restart: accepted' }).waitFor();
+  await settled('wiki');
+  await rest('DELETE', '/v1/protection/wiki');
+}
+
 async function waitForMigration(page) {
   await release('wiki', [migrate('exec sleep 1000'), web('2')], { user: 'bob', commit: 'e4f5a6b', release: 'Add page history' });
   for (const url of ['/ui', '/ui/project/wiki', '/ui/app/wiki/web']) {
@@ -179,6 +193,7 @@ export async function operateProject() {
   await photograph(page, 'healthy', 'wiki');
   await waitForMigration(page);
   await loseDatabase(page);
+  await restartProtected(page);
   await rest('POST', '/v1/backups/disable');
   // The first release had no database, whose data has to survive.
   await send(page.getByRole('row', { name: /^#1 / }), 'Roll back to this');

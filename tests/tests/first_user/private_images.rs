@@ -161,3 +161,27 @@ fn a_groups_login_comes_from_the_laptop_and_reaches_a_later_machine_but_no_other
         Ok(())
     })
 }
+
+#[test]
+fn a_stored_login_that_the_registry_no_longer_takes_is_a_problem_before_any_pull() -> anyhow::Result<()> {
+    let program = docker::registry_program()?;
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        let (_registry, _front) = (start_registry(&program, scratch)?, BusyFront::start()?);
+        let cluster = ProcessCluster::new()?;
+        let [mut master, _agent] = cluster.start("docker")?;
+        printed_by(&mut cluster.clusterctl(&["ca", "init"])?)?.expect(0)?;
+        let login = json!({"username": "ann", "password": PASSWORD});
+        let (status, said) = cluster.call("PUT", &format!("/v1/registry-logins/{REGISTRY}"), &login)?;
+        assert!(status < 300, "{said}");
+
+        fs::write(scratch.join("htpasswd"), HTPASSWD.replace("ann", "bob"))?;
+        // A new leader doesn't wait for the next quarter of an hour.
+        master.stop()?;
+        let _master = cluster.master()?;
+        let advice = format!(
+            "rejects the cluster's login, so the next pull may fail; `clusterctl images login {REGISTRY}`"
+        );
+        harness::wait_for("the problem", || Ok(cluster.get("/v1/status")?.to_string().contains(&advice)))
+    })
+}
