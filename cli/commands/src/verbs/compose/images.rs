@@ -378,7 +378,10 @@ pub async fn remove(
     let (removed, left): (Vec<_>, Vec<_>) =
         deployed.definitions().partition(|app| only.is_empty() || only.iter().any(|name| name == app.name()));
     let names = removed.into_iter().filter_map(|app| {
-        let name = app.image().filter(|_| left.iter().all(|other| other.image() != app.image()))?;
+        if left.iter().any(|other| other.image() == app.image()) {
+            return None;
+        }
+        let name = app.image()?;
         (all || name.eq_ignore_ascii_case(&format!("{}-{}", app.project(), app.name())))
             .then(|| pushed_name(name))
     });

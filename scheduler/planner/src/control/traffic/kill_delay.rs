@@ -91,7 +91,10 @@ fn end_due(view: &AppView<'_>, actions: &mut AppActions) {
     for task in view.unsettled.iter().filter(|task| task.kill_delayed) {
         let since = view.on_current_clock(task.condition_since);
         let mut due = staying.map_or(since, |entry| end_of_delay(view, &entry.app, task));
-        if let Some(entry) = staying.filter(|_| due <= view.now && has_traffic(view, task)) {
+        if let Some(entry) = staying
+            && due <= view.now
+            && has_traffic(view, task)
+        {
             due = since
                 .plus_millis(u64::from(entry.app.drain_seconds()) * 1000)
                 .min(view.now.plus_millis(DRAIN_CHECK_MILLIS));

@@ -81,7 +81,10 @@ pub async fn locate(
             None => earlier.map(|hosts| hosts.split(',').map(str::to_owned).collect()),
         };
         let is_placed = home.is_some() || earlier.is_some();
-        let known = before.filter(|_| is_placed).map(|before| before.mounts()).unwrap_or_default();
+        let known = match before {
+            Some(before) if is_placed => before.mounts(),
+            _ => Default::default(),
+        };
         for path in
             paths.iter().filter(|path| known.iter().all(|mount| mount.host_path.as_ref() != Some(*path)))
         {
