@@ -17,8 +17,8 @@ pub fn level_in(version: &str) -> Option<u8> {
 /// Says what to do about a master, an agent or a cluster of a release before [`OLDEST`].
 pub fn too_old(subject: &str) -> String {
     format!(
-        "{subject} is older than {OLDEST}, and can't work with {}: save the masters' state with the old program, stop all masters \
-         and agents that are that old, install the new version, and start them again. Their tasks go on meanwhile",
+        "{subject} is older than {OLDEST}, and can't work with {}: stop all masters and agents that are that old \
+         (for masters, first save their state with the old program), install the new version, and start them again. Their tasks go on meanwhile",
         env!("CARGO_PKG_VERSION")
     )
 }
