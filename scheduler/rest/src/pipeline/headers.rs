@@ -1,5 +1,6 @@
 //! Adds the headers that every response has (marathon.md section 0).
 
+use axum::body::HttpBody;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use master::context::Leadership;
@@ -42,6 +43,10 @@ pub(super) fn add_for_client(
         pages::sign_in::invite(api, request, response);
     }
     add_date(response.headers_mut());
+    // nginx would hold back a body that is still being made until its buffer is full.
+    if response.body().size_hint().exact().is_none() {
+        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    }
     if target.route.topic == Topic::WebUi {
         pages::add_page_headers(request, &target.item, response);
     }

@@ -27,6 +27,7 @@ pub(super) async fn stream(master: &TestMaster, path: &str) -> Events {
     let response = open(master, path, "text/event-stream").await;
     assert_eq!(response.status(), 200);
     assert_eq!(response.headers()["content-type"], "text/event-stream;charset=utf-8");
+    assert_eq!(response.headers()["x-accel-buffering"], "no");
     Events::of(response)
 }
 
