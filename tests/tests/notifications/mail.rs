@@ -26,6 +26,9 @@ for mode, delay, reply in map(str.split, sys.argv[1:]):
     lines = peer.makefile()
     while (line := lines.readline().strip()) not in ("", "QUIT"):
         print(line)
+        if line.startswith("RCPT TO:<gone@"):
+            say("550 no such user")
+            continue
         offer = "AUTH PLAIN" if mode != "starttls" else "STARTTLS"
         say({"EHLO": "250-hello\r\n250 " + offer, "STAR": "220 go", "AUTH": "235 ok", "DATA": "354 go"}.get(line[:4], "250 ok"))
         if line == "STARTTLS":
@@ -96,5 +99,19 @@ fn a_repeated_mail_keeps_its_id() -> anyhow::Result<()> {
     })?;
     let ids = values(&lines, "Message-ID: ");
     assert!(ids.len() == 2 && ids[0] == ids[1], "{lines:?}");
+    Ok(())
+}
+
+#[test]
+fn a_refused_recipient_is_named_and_the_others_get_the_mail() -> anyhow::Result<()> {
+    let lines = received(&["tls 0 250"; 3], |cluster, server| {
+        cluster.run(&format!("alerts add smtps://{server}&to=gone@example.com"))?;
+        let error = cluster.run("alerts test email").unwrap_err().to_string();
+        assert!(error.contains("not gone@example.com") && error.contains("no such user"), "{error}");
+        let status = cluster.run("status").unwrap_or_else(|error| error.to_string());
+        assert!(status.contains("gone@example.com"), "{status}");
+        Ok(())
+    })?;
+    assert_eq!(values(&lines, "Message-ID: ").len(), 1, "{lines:?}");
     Ok(())
 }

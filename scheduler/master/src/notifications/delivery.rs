@@ -81,18 +81,25 @@ pub fn signing_key(channel: &Channel, key: &ClusterKey) -> String {
 /// Sends a test message at once.
 pub async fn send_test(cluster: &MasterContext, name: &str, channel: &Channel) -> Result<(), String> {
     let news = vec![News::new(name.to_owned(), NewsKind::Test)];
-    deliver(cluster, name, channel, &Message { news, ..Message::default() }).await.map_err(|error| error.text)
+    match deliver(cluster, name, channel, &Message { news, ..Message::default() }).await {
+        Ok(None) => Ok(()),
+        Ok(Some(text)) | Err(DeliveryError { text, .. }) => Err(text),
+    }
 }
 
-/// Sends a message, and records for `status` whether the channel works.
+/// Sends a message, and records for `status` whether the channel works. If only some of its recipients have got it, this returns why:
+/// another attempt would not help.
 pub(super) async fn deliver(
     cluster: &MasterContext,
     name: &str,
     channel: &Channel,
     message: &Message,
-) -> Result<(), DeliveryError> {
+) -> Result<Option<String>, DeliveryError> {
     let result = attempt(cluster, channel, message).await;
-    let failure = result.as_ref().err().map(|error| error.text.clone());
+    let failure = match &result {
+        Ok(shortfall) => shortfall.clone(),
+        Err(error) => Some(error.text.clone()),
+    };
     if failure != channel.failure {
         // If this is lost, the next attempt finds the same difference.
         let _ = cluster
@@ -113,7 +120,11 @@ fn is_outer(address: &str) -> bool {
         .map_or(true, |at: std::net::SocketAddr| at.ip().is_loopback() || spec::wire::is_public_ip(at.ip()))
 }
 
-async fn attempt(cluster: &MasterContext, channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
+async fn attempt(
+    cluster: &MasterContext,
+    channel: &Channel,
+    message: &Message,
+) -> Result<Option<String>, DeliveryError> {
     let key = cluster.tls.cluster_key().ok_or("the leader does not have the cluster key")?;
     let url =
         key.open(URL_PURPOSE, &channel.sealed_url).ok_or("its URL was encrypted with another cluster key")?;
@@ -146,11 +157,11 @@ async fn attempt(cluster: &MasterContext, channel: &Channel, message: &Message) 
     if channel.kind == ChannelKind::Email {
         let server = MailServer::at(&url.parse()?)?;
         let sent = tokio::time::timeout(limit, server.send(envelope)).await;
-        return Ok(sent.map_err(|_| http_client::no_answer(limit))??);
+        return Ok(sent.map_err(|_| http_client::no_answer(limit))??.map(|text| one_line(&text)));
     }
     let response = http_client::send(request(&url, envelope, &signing_key(channel, &key))?, limit).await?;
     if response.status().is_success() {
-        return Ok(());
+        return Ok(None);
     }
     let retry_after = http_client::retry_after(response.headers()).unwrap_or_default();
     Err(DeliveryError { text: format!("{} answered {}", channel.server, response.status()), retry_after })

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use identity::http_client::no_answer;
 use identity::proxy::with_escaped_login;
+use lettre::address::Envelope as Addresses;
 use lettre::message::header::ContentType;
 use lettre::message::{Mailbox, MessageBuilder};
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
-use lettre::transport::smtp::{SMTP_PORT, SUBMISSION_PORT, SUBMISSIONS_PORT};
+use lettre::transport::smtp::{Error as SmtpError, SMTP_PORT, SUBMISSION_PORT, SUBMISSIONS_PORT};
 use percent_encoding::percent_decode_str;
 use tokio::time::timeout;
 use url::{Host, Url};
@@ -95,18 +96,44 @@ impl MailServer {
         Ok(Self { host, port: url.port().unwrap_or(port), encryption, login, domain, headers })
     }
 
-    pub(super) async fn send(self, envelope: Envelope<'_>) -> Result<(), MailError> {
+    /// Sends the message to all recipients whom the server takes. Returns what it has said of the others, if there are any.
+    pub(super) async fn send(self, envelope: Envelope<'_>) -> Result<Option<String>, MailError> {
         let body = format!("{}\n\n{}\n", envelope.text(BODY_BYTES_MAX, str::to_owned), envelope.footer());
         let id = format!("<{}@{}>", envelope.id(), self.domain);
-        let mail = self.headers.message_id(Some(id)).subject(envelope.title()).body(body)?;
+        let mail = self.headers.clone().message_id(Some(id)).subject(envelope.title()).body(body)?;
+        let (addresses, text) = (mail.envelope(), mail.formatted());
+        let refusal = match self.transmit(addresses, &text).await? {
+            Ok(()) => return Ok(None),
+            Err(refusal) if refusal.is_permanent() && addresses.to().len() > 1 => refusal,
+            Err(refusal) => return Err(refusal.into()),
+        };
+
+        // One refused recipient ends a session, so now each gets their own.
+        let mut refused = Vec::new();
+        for recipient in addresses.to() {
+            let own = Addresses::new(addresses.from().cloned(), vec![recipient.clone()])?;
+            match self.transmit(&own, &text).await? {
+                Ok(()) => {}
+                Err(refusal) if refusal.is_permanent() => refused.push(format!("{recipient}: {refusal}")),
+                Err(refusal) => return Err(refusal.into()),
+            }
+        }
+        if refused.len() == addresses.to().len() {
+            return Err(refusal.into());
+        }
+        Ok((!refused.is_empty()).then(|| format!("only the others got it, not {}", refused.join("; "))))
+    }
+
+    /// Opens a session, and returns how the server has taken the mail.
+    async fn transmit(&self, addresses: &Addresses, text: &[u8]) -> Result<Result<(), SmtpError>, MailError> {
         let opening =
             smtp::open(&self.host, self.port, self.encryption, greeting_name(&MACHINE_NAME, &self.domain));
         let mut session = timeout(OPEN_TIMEOUT, opening).await.map_err(|_| no_answer(OPEN_TIMEOUT))??;
         if let Some(login) = &self.login {
             session.auth(DEFAULT_MECHANISMS, login).await?;
         }
-        session.send(mail.envelope(), &mail.formatted()).await?;
-        let _accepted_already = timeout(QUIT_TIMEOUT, session.abort()).await;
-        Ok(())
+        let sent = session.send(addresses, text).await;
+        let _answered_already = timeout(QUIT_TIMEOUT, session.abort()).await;
+        Ok(sent.map(drop))
     }
 }
