@@ -105,12 +105,19 @@ fn explain(error: object_store::Error) -> io::Error {
     use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
     let cause = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source()).last();
     let cause = cause.map(ToString::to_string).unwrap_or_default();
-    let message = between(&cause, "<Message>", "<").unwrap_or(&cause);
-    let mut message = message[..message.floor_char_boundary(400)].to_owned();
+    let code = between(&cause, "<Code>", "<");
+    let mut message = match (between(&cause, "<Message>", "<"), code) {
+        (Some(message), _) if !message.is_empty() => message.to_owned(),
+        // Ceph sends no message.
+        (_, Some(code)) => format!("{} {code}", between(&cause, "status code: ", " ").unwrap_or("error")),
+        _ => cause.clone(),
+    };
+    message.truncate(message.floor_char_boundary(400));
     if let Some((_, advice)) = ADVICE.iter().find(|(phrase, _)| cause.contains(phrase)) {
         message = format!("{}. {advice}", message.trim_end_matches('.'));
     }
     io::Error::other(match error {
+        _ if code.is_some_and(|code| code.contains("Quota")) => format!("the bucket is full: {message}"),
         PermissionDenied { .. } | Unauthenticated { .. } => {
             format!("the server refuses the access key or its secret: {message}")
         }

@@ -161,6 +161,14 @@ fn a_missing_or_unknown_key_is_told_that_temporary_ones_do_not_work() {
 }
 
 #[test]
+fn a_refusal_without_a_message_has_its_status_and_its_code() {
+    let refusal = "<Error><Code>QuotaExceeded</Code><Message></Message></Error>";
+    let target = bucket(move |_, reply| *reply = ("403 Forbidden".into(), refusal.into()));
+    let error = storage(&target, Watch::default()).write("a", vec!["b".into()]).unwrap_err();
+    assert_eq!(error.to_string(), "the bucket is full: 403 QuotaExceeded");
+}
+
+#[test]
 fn access_is_proved_only_if_a_file_can_be_written_listed_and_read_in_part() {
     let fault = Arc::new(Mutex::new(("DELETE", "403 No", "")));
     let current = fault.clone();
