@@ -14,7 +14,11 @@ pub struct MachineMemory {
 impl MachineMemory {
     /// Reads the memory of this machine; `None` if the kernel does not say it.
     pub fn read() -> Option<Self> {
-        Self::parse(&fs::read_to_string("/proc/meminfo").ok()?)
+        let mut memory = Self::parse(&fs::read_to_string("/proc/meminfo").ok()?)?;
+        if let Ok(statistics) = fs::read_to_string("/proc/spl/kstat/zfs/arcstats") {
+            memory.available_bytes += zfs_cache_bytes(&statistics).unwrap_or(0);
+        }
+        Some(memory)
     }
 
     /// Parses the text of `/proc/meminfo`.
@@ -22,6 +26,15 @@ impl MachineMemory {
         let bytes = |name| field_bytes(meminfo, name);
         Some(Self { total_bytes: bytes("MemTotal")?, available_bytes: bytes("MemAvailable")? })
     }
+}
+
+/// Returns how much of its cache ZFS gives back when programs need memory. The kernel doesn't count that as available.
+fn zfs_cache_bytes(statistics: &str) -> Option<u64> {
+    let value = |name: &str| {
+        let line = statistics.lines().find(|line| line.split_whitespace().next() == Some(name))?;
+        line.split_whitespace().last()?.parse::<u64>().ok()
+    };
+    value("size")?.checked_sub(value("c_min")?)
 }
 
 /// Returns the value of a line such as `VmRSS:  1024 kB` in a file of `/proc`, in bytes.
@@ -59,6 +72,14 @@ mod tests {
         ];
         assert_eq!(of(&v2), 5340);
         assert_eq!(of(&[("active_file", 1), ("total_active_file", 20), ("total_inactive_file", 300)]), 320);
+    }
+
+    #[test]
+    fn the_cache_of_zfs_is_available_down_to_its_minimum() {
+        let of = |size| {
+            zfs_cache_bytes(&format!("name type data\nc 4 9\nc_min  4  100\nsize  4  {size}\nl2_size 4 7\n"))
+        };
+        assert_eq!([of(900), of(50)], [Some(800), None]);
     }
 
     #[test]
