@@ -151,7 +151,7 @@ impl Facts {
             );
         }
         let is_like = |name: &str| self.systems.iter().any(|system| system == name);
-        if self.lacks("docker") && (is_like("rhel") || is_like("centos")) && !is_like("amzn") {
+        if self.lacks("docker") && ["rhel", "centos", "ol"].into_iter().any(is_like) && !is_like("amzn") {
             problems.push(format!("its distribution has no Docker: run `{DOCKER_REPOSITORY}` there"));
         } else if self.lacks("packages") && (self.lacks("docker") || self.lacks("nft")) {
             problems.push("it has neither apt-get nor dnf: install Docker and nftables yourself".to_owned());

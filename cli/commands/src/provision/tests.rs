@@ -80,6 +80,7 @@ fn versions_are_compared_by_number() {
 fn machines_that_would_fail_later_are_refused_with_what_to_do() {
     for (lines, advice) in [
         ("system rocky, system rhel centos fedora, lacks docker", "dnf install -y docker-ce"),
+        ("system ol, system fedora, lacks docker", "dnf install -y docker-ce"),
         (
             "system amzn, system centos rhel fedora, lacks docker, lacks packages",
             "install Docker and nftables yourself",
