@@ -283,6 +283,8 @@ async fn exec(
             let separator = if last_line.is_empty() { "" } else { ": " };
             Err(ProbeError::Failed(format!("Command returned exit code {code}{separator}{last_line}")))
         }
+        // The task has ended, and its exit is about to say why.
+        Err(RuntimeError::NotFound) => Ok(ProbeResult::Ignored),
         Err(RuntimeError::Unavailable(cause)) => Err(ProbeError::NotRun(cause)),
         Err(error) => Err(ProbeError::Failed(error.to_string())),
     }

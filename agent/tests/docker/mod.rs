@@ -279,7 +279,7 @@ async fn commands_run_in_a_container_and_are_killed_when_abandoned() {
 
     docker.signal(&task, Signal::Kill).await.unwrap();
     docker.wait(&task).await.unwrap();
-    assert!(matches!(docker.exec(&task, "exit 0").await, Err(RuntimeError::Failed(_))));
+    assert!(matches!(docker.exec(&task, "exit 0").await, Err(RuntimeError::NotFound)));
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ pub enum ProbeResult {
     Passed(Option<ProbeResponse>),
     /// The probe failed for this reason.
     Failed(String, Option<ProbeResponse>),
-    /// The answer was informational (HTTP 1xx) and the check ignores such answers.
+    /// The answer was informational (HTTP 1xx) and the check ignores such answers, or the task has just ended.
     Ignored,
     /// The machine could not run the probe, for this reason, which says nothing of the task.
     NotRun(String),

@@ -10,7 +10,9 @@ use transfer::{TaskPath, TransferBody, TransferResult};
 use super::DockerRuntime;
 use super::create::container_name;
 use super::{copy, exec};
-use crate::task::{ExecSession, LogStream, RuntimeAccess, RuntimeError, WrittenVolume};
+use crate::task::{
+    ExecSession, LogStream, RunStatus, RuntimeAccess, RuntimeError, WrittenVolume, check_request,
+};
 
 #[async_trait]
 impl RuntimeAccess for DockerRuntime {
@@ -20,6 +22,17 @@ impl RuntimeAccess for DockerRuntime {
 
     async fn written_volumes(&self, task: &TaskId) -> Result<Vec<WrittenVolume>, RuntimeError> {
         self.find_written_volumes(task).await
+    }
+
+    async fn start_check(&self, task: &TaskId, command: &[String]) -> Result<ExecSession, RuntimeError> {
+        match self.open_exec(&check_request(task, command)).await {
+            Err(RuntimeError::Failed(_))
+                if matches!(self.inspect(task).await?.status, RunStatus::Exited(_)) =>
+            {
+                Err(RuntimeError::NotFound)
+            }
+            started => started,
+        }
     }
 
     async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError> {
