@@ -101,7 +101,9 @@ const SWEEP: Line = line(
     Effect::None,
 );
 const HISTORY: Line = line("clusterctl runs --since 1h | grep SUCCESS", Effect::None);
-const WRONG: Line = Line { command: "edit wrong {versions} && clusterctl compose up --build", ..FIX };
+/// Its orders fail, which stops it. But if the round has the database down meanwhile, no release is blamed.
+const WRONG: Line =
+    Line { command: "edit wrong {versions} && clusterctl compose up --build; false", must_fail: true, ..FIX };
 const FOREIGN: Line = line(
     "cp -rT . ../colleague && cd ../colleague && edit good {versions} && clusterctl compose up --build",
     Effect::Release(Secrets::Foreign),
@@ -176,7 +178,7 @@ pub(super) static ACTIONS: [Action; 25] = [
         )],
     ),
     action("private-image", &[LOG_IN, RUN_PRIVATE], &[RUN_PRIVATE]),
-    action("wrong-release", &[WRONG], &[FIX]),
+    action("wrong-release", &[NOTE_RELEASE, WRONG, line(ROLLBACK, Effect::None)], &[FIX]),
     action("restore", &[BACKUP, RESTORE], &[]),
     action("clock-ahead", &[line("jump /shop/data", Effect::None)], &[BACKUP, RESTORE]),
     action("rehearse", &[BACKUP, REHEARSE], &[]),
