@@ -71,7 +71,7 @@ impl ChainInputs {
         lines.push("}".to_owned());
         lines.extend(CHAINS.map(|(chain, _)| format!("flush chain inet {name} {chain}")));
 
-        let levels = Vec::from_iter(CGROUP_LEVELS.filter(|_| knows_sockets));
+        let levels = if knows_sockets { Vec::from_iter(CGROUP_LEVELS) } else { Vec::new() };
         let mut rules = Rules::default();
         if let Some(table) = &self.outsiders {
             rules.close_to_outsiders(table, &levels);

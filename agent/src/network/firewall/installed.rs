@@ -83,8 +83,8 @@ impl InstalledTable {
             _ => inputs.network.excerpt([]).map(|table| table.settings.pool),
         };
         let chains = ChainInputs {
-            outsiders: inputs.table.clone().filter(|_| self.is_server),
-            pool: pool.filter(|_| inputs.table.is_some()),
+            outsiders: if self.is_server { inputs.table.clone() } else { None },
+            pool: if inputs.table.is_some() { pool } else { None },
         };
         if chains.outsiders.is_none() && chains.pool.is_none() {
             if count_rules(&self.name).is_ok_and(|count| count > 0) {
