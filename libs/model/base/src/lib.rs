@@ -5,6 +5,7 @@
 pub mod backoff;
 pub mod backup_file;
 pub mod fence;
+pub mod freshness;
 pub mod hex;
 pub mod ids;
 pub mod limits;
