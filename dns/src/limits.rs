@@ -41,6 +41,6 @@ pub(crate) const DNS_KEPT_ANSWERS_BYTES_MAX: usize = 8 << 20;
 /// at once meanwhile.
 pub(crate) const DNS_FAILURE_SECONDS_MAX: u32 = 5;
 
-/// Time without a leader after which a master answers questions about the cluster with SERVFAIL, because
+/// Time without catching up with a leader after which a master answers questions about the cluster with SERVFAIL, because
 /// its names may be old.
-pub const DNS_LEADERLESS_SECONDS_MAX: u64 = 5;
+pub const DNS_LEADERLESS_SECONDS_MAX: u64 = base::freshness::BEHIND_AFTER.as_secs();

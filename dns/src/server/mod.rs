@@ -1,8 +1,8 @@
 //! The name server of a master: answers names of its zone at once, and forwards all others to resolvers, for
 //! the machines of the cluster and for clients that `forward_clients` knows.
 //!
-//! The names of a master that has no leader may be old. After some seconds it says that it cannot answer
-//! (SERVFAIL), so that resolvers ask another one. Agents ask for old answers when no master has a leader. A
+//! A master that is [behind](base::freshness) says that it cannot answer (SERVFAIL), so that resolvers ask another one.
+//! Agents ask for old answers when no master has a leader. A
 //! master that has just started does not know yet whether its names are old, and lets clients wait until it
 //! does. While it knows no leader, questions for the names of the leader get SERVFAIL at once, also from clients that accept old
 //! answers. Queries that carry the id of another cluster get SERVFAIL: their agents have known another master at this address.
@@ -51,10 +51,21 @@ pub enum ZoneFreshness {
         /// Whether it has the names of an earlier time. A master that joins a cluster has none.
         has_names: bool,
     },
-    /// The master has a leader, or leads.
+    /// The master leads, or has just caught up with the leader.
     Current,
-    /// The master has lost its leader at this time.
-    Leaderless(Instant),
+    /// It last had all that the leader knew at this time. It has no leader, or its disk hangs.
+    Unconfirmed(Instant),
+}
+
+impl ZoneFreshness {
+    /// Whether the names are [behind](base::freshness), or may be.
+    pub fn is_behind(self, now: impl FnOnce() -> Instant) -> bool {
+        match self {
+            Self::Current => false,
+            Self::Unconfirmed(since) => now().duration_since(since) > LEADERLESS_MAX,
+            Self::Starting { .. } => true,
+        }
+    }
 }
 
 /// What a master answers from. Clones share their state.
@@ -91,7 +102,7 @@ impl MasterNames {
         let mut freshness = self.freshness.clone();
         while self.is_answering(false) {
             let left = match *freshness.borrow_and_update() {
-                ZoneFreshness::Leaderless(since) if !self.serve_stale => {
+                ZoneFreshness::Unconfirmed(since) if !self.serve_stale => {
                     LEADERLESS_MAX.saturating_sub(since.elapsed())
                 }
                 _ => Duration::MAX,
@@ -107,9 +118,8 @@ impl MasterNames {
     fn is_answering(&self, accepts_stale: bool) -> bool {
         let accepts_stale = accepts_stale || self.serve_stale;
         match *self.freshness.borrow() {
-            ZoneFreshness::Current => true,
-            ZoneFreshness::Leaderless(since) => accepts_stale || since.elapsed() <= LEADERLESS_MAX,
             ZoneFreshness::Starting { has_names, .. } => accepts_stale && has_names,
+            freshness => accepts_stale || !freshness.is_behind(Instant::now),
         }
     }
 
@@ -136,7 +146,7 @@ impl MasterNames {
             // Says how old the data is, so that the resolver can compare it with its own last answer.
             match *self.freshness.borrow() {
                 ZoneFreshness::Starting { .. } => reply[2] &= !packet::AUTHORITATIVE,
-                ZoneFreshness::Leaderless(since) => {
+                ZoneFreshness::Unconfirmed(since) => {
                     let seconds = u32::try_from(since.elapsed().as_secs()).unwrap_or(u32::MAX);
                     packet::map_ttls(&mut reply, |_| seconds);
                 }

@@ -84,7 +84,7 @@ pub fn ago(seconds: u64) -> Instant {
 
 /// Starts a master that has had no leader for some seconds.
 pub async fn leaderless_server(zone: SharedZone, seconds: u64) -> RunningServer {
-    let freshness = watch::channel(ZoneFreshness::Leaderless(ago(seconds))).1;
+    let freshness = watch::channel(ZoneFreshness::Unconfirmed(ago(seconds))).1;
     serve(MasterNames { freshness, ..names(zone, Upstream::none()) }).await
 }
 

@@ -27,7 +27,7 @@ async fn a_master_without_a_leader_says_so_after_five_seconds() {
         (60, false, ResponseCode::ServFail),
         (60, true, ResponseCode::NoError),
     ] {
-        let freshness = watch::channel(ZoneFreshness::Leaderless(ago(seconds))).1;
+        let freshness = watch::channel(ZoneFreshness::Unconfirmed(ago(seconds))).1;
         let outside = resolver(|query| Some(reply(query, 1, 60))).await;
         let names = names(zone([task("web", 1)]), Upstream::fixed([outside.at]));
         let master = serve(MasterNames { freshness, serve_stale, ..names }).await;
@@ -89,7 +89,7 @@ async fn clients_wait_for_a_master_that_has_just_started() {
 
 #[tokio::test]
 async fn tasks_get_old_answers_only_when_no_master_has_a_leader() {
-    let (leaderless, freshness) = watch::channel(ZoneFreshness::Leaderless(ago(60)));
+    let (leaderless, freshness) = watch::channel(ZoneFreshness::Unconfirmed(ago(60)));
     let names = names(zone([task("web", 1), task("db", 1)]), Upstream::none());
     let old = serve(MasterNames { freshness, ..names }).await;
     let oldest = leaderless_server(zone([task("web", 9)]), 600).await;
@@ -100,7 +100,7 @@ async fn tasks_get_old_answers_only_when_no_master_has_a_leader() {
     assert_eq!(first(&ask(agent.at, WEB, RecordType::A).await), "10.0.0.2", "the last answer is the newest");
     let new_name = ask(agent.at, "db.marathon.mesos.", RecordType::A).await;
     assert_eq!((first(&new_name).as_str(), new_name.answers[0].ttl), ("10.0.0.1", 1));
-    leaderless.send(ZoneFreshness::Leaderless(ago(5))).unwrap();
+    leaderless.send(ZoneFreshness::Unconfirmed(ago(5))).unwrap();
     assert_eq!(first(&ask(agent.at, WEB, RecordType::A).await), "10.0.0.1", "a master's data is as new");
 
     let next = server(zone([task("web", 3)]), Upstream::none()).await;
@@ -114,7 +114,7 @@ async fn tasks_get_old_answers_only_when_no_master_has_a_leader() {
 
 #[tokio::test]
 async fn a_master_without_a_leader_names_none_and_tasks_get_the_last_one() {
-    let freshness = watch::channel(ZoneFreshness::Leaderless(ago(60))).1;
+    let freshness = watch::channel(ZoneFreshness::Unconfirmed(ago(60))).1;
     let names = names(zone([task("web", 1)]), Upstream::none());
     let cut_off = serve(MasterNames { freshness, serve_stale: true, ..names }).await;
     assert_eq!(code(cut_off.at, WEB).await, ResponseCode::NoError);

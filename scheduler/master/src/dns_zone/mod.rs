@@ -5,14 +5,17 @@ pub mod records;
 pub mod service_names;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use base::freshness::FRESH_WITHIN;
 use dns::server::ZoneFreshness;
 use dns::{SharedZone, Zone};
+use mutants::Mutant;
 use state::AppliedEntry;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
+use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::MasterContext;
@@ -20,6 +23,9 @@ use crate::dns_zone::records::{build_zone, changes_many_names, changes_names, se
 
 /// Maximum number of entries that are applied to the zone before the leader and the freshness are looked at again.
 const ENTRIES_MAX: usize = 64;
+/// How often a master makes sure that it has all that the leader knows.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Where this master publishes its names.
 pub struct ZoneOutputs {
     /// The names.
@@ -48,8 +54,7 @@ impl BuiltZone {
 }
 
 /// Keeps the names up to date with the state until `shutdown`. `catch_up` waits until this master has applied what the
-/// cluster has committed. The names count as those of the cluster once this master has done so, after the start and after each
-/// time without a leader.
+/// cluster has committed. It is repeated each second, and the names are as old as the last time that it has succeeded.
 pub async fn run<F: Future<Output = ()>>(
     cluster: Arc<MasterContext>,
     outputs: ZoneOutputs,
@@ -61,8 +66,15 @@ pub async fn run<F: Future<Output = ()>>(
     let (mut entries, mut leadership) = (cluster.subscribe(), cluster.watch_leadership());
     let mut restored = cluster.watch_restores();
     let own = cluster.options.master_info();
-    let mut caught_up = std::pin::pin!(catch_up());
-    let (mut has_caught_up, mut had_leader) = (false, false);
+    let confirm_after = async |pause| {
+        sleep(pause).await;
+        let asked_at = Instant::now();
+        catch_up().await;
+        asked_at
+    };
+    let mut confirming = std::pin::pin!(confirm_after(Duration::ZERO));
+    // When it was asked for: the confirmation that the zone has, and one whose entries may still have to reach it.
+    let (mut confirmed_at, mut arriving) = (None, None);
     let mut built = BuiltZone { zone, index: 0 };
     built.rebuild(&empty, &cluster);
     let mut changed = true;
@@ -72,26 +84,25 @@ pub async fn run<F: Future<Output = ()>>(
             built.zone.update(|zone| set_masters(zone, &leadership, &own, &cluster.state()));
             versions.send_modify(|version| *version += 1);
         }
-        let has_leader = leadership.borrow().leader_http.is_some();
-        if has_leader && !had_leader && matches!(*freshness.borrow(), ZoneFreshness::Leaderless(_)) {
-            // A master that was cut off hears of the leader before it gets what it has missed.
-            caught_up.set(catch_up());
-            has_caught_up = false;
+        if arriving.is_some() && entries.is_empty() {
+            confirmed_at = arriving.take();
         }
-        had_leader = has_leader;
-        // Entries that this master has applied may still have to reach the zone.
-        let is_current = has_caught_up && entries.is_empty();
+        let has_leader = leadership.borrow().leader_http.is_some();
         let has_names = !cluster.state().cluster_id.is_nil();
         freshness.send_if_modified(|current| {
-            let now = next_freshness(*current, is_current, has_names, has_leader, Instant::now());
+            let now = next_freshness(*current, confirmed_at, has_names, has_leader, Instant::now());
             std::mem::replace(current, now) != now
         });
+        let is_current = *freshness.borrow() == ZoneFreshness::Current;
+        let current_until = confirmed_at.unwrap_or_else(Instant::now) + FRESH_WITHIN;
         changed = tokio::select! {
             () = shutdown.cancelled() => return,
-            () = &mut caught_up, if !has_caught_up => {
-                has_caught_up = true;
+            asked_at = &mut confirming => {
+                arriving = Some(asked_at);
+                confirming.set(confirm_after(CONFIRM_INTERVAL.saturating_sub(asked_at.elapsed())));
                 false
             }
+            () = sleep_until(current_until.into()), if is_current => false,
             result = leadership.changed() => if result.is_err() { return } else { true },
             result = restored.changed() => {
                 if result.is_err() {
@@ -113,20 +124,23 @@ pub async fn run<F: Future<Output = ()>>(
     }
 }
 
-/// Returns how old the names of this master may be. `is_current` says that it has caught up with a leader
-/// since its start, and since it last had none.
-fn next_freshness(
+/// Returns how old the names of this master may be. `confirmed_at` is when it last had all that the leader knew.
+pub fn next_freshness(
     before: ZoneFreshness,
-    is_current: bool,
+    confirmed_at: Option<Instant>,
     has_names: bool,
     has_leader: bool,
     now: Instant,
 ) -> ZoneFreshness {
-    match before {
-        ZoneFreshness::Starting { since, .. } if !is_current => ZoneFreshness::Starting { since, has_names },
-        ZoneFreshness::Leaderless(_) if !is_current || !has_leader => before,
-        _ if has_leader => ZoneFreshness::Current,
-        _ => ZoneFreshness::Leaderless(now),
+    let is_fresh =
+        confirmed_at.is_some_and(|at| now < at + FRESH_WITHIN || mutants::is_enabled(Mutant::TrustOldZone));
+    match (before, confirmed_at) {
+        _ if is_fresh && has_leader => ZoneFreshness::Current,
+        (ZoneFreshness::Starting { since, .. }, _) if !is_fresh => {
+            ZoneFreshness::Starting { since, has_names }
+        }
+        (_, Some(at)) => ZoneFreshness::Unconfirmed(at),
+        (_, None) => before,
     }
 }
 

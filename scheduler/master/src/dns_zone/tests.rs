@@ -169,33 +169,32 @@ fn a_task_whose_agent_is_unknown_has_no_name() {
 }
 
 #[test]
-fn names_are_old_until_the_master_has_caught_up_and_while_it_has_no_leader() {
-    use ZoneFreshness::{Current, Leaderless, Starting};
+fn names_are_as_old_as_the_last_time_that_the_master_has_caught_up() {
+    use ZoneFreshness::{Current, Starting, Unconfirmed};
     let start = Instant::now();
-    let at = |seconds| start + std::time::Duration::from_secs(seconds);
+    let at = |seconds| start + Duration::from_secs(seconds);
     let starting = |has_names| Starting { since: start, has_names };
-    // Whether the master has caught up, has names and has a leader, and what follows.
+    // The time, when the master has caught up, whether it has names and a leader, and what follows.
     let steps = [
-        (false, false, false, starting(false)),
-        (false, true, true, starting(true)),
-        (true, true, true, Current),
-        (true, true, false, Leaderless(at(4))),
-        (true, true, false, Leaderless(at(4))),
+        (1, None, false, false, starting(false)),
+        (5, Some(0), true, true, starting(true)),
+        (6, Some(6), true, true, Current),
+        (7, Some(6), true, false, Unconfirmed(at(6))),
         // It has a leader again, and does not have yet what it has missed.
-        (false, true, true, Leaderless(at(4))),
-        (true, true, true, Current),
-        // Some entries still have to reach the zone.
-        (false, true, true, Current),
+        (20, Some(6), true, true, Unconfirmed(at(6))),
+        (21, Some(21), true, true, Current),
+        // It still knows the leader, but its disk hangs.
+        (24, Some(21), true, true, Unconfirmed(at(21))),
     ];
     let mut freshness = starting(false);
-    for (seconds, (is_current, has_names, has_leader, expected)) in (1..).zip(steps) {
-        freshness = next_freshness(freshness, is_current, has_names, has_leader, at(seconds));
-        assert_eq!(freshness, expected, "after {seconds} steps");
+    for (now, confirmed, has_names, has_leader, expected) in steps {
+        freshness = next_freshness(freshness, confirmed.map(at), has_names, has_leader, at(now));
+        assert_eq!(freshness, expected, "after {now} s");
     }
 }
 
 #[tokio::test]
-async fn a_master_that_was_cut_off_has_old_names_until_it_has_caught_up() {
+async fn a_master_that_knows_the_leader_has_old_names_while_it_cannot_catch_up() {
     let (cluster, _receivers) = MasterContext::new(MasterOptions::on_free_ports("m1"));
     let empty = Zone::new(dns::ZoneSettings::default());
     let starting = ZoneFreshness::Starting { since: Instant::now(), has_names: false };
@@ -209,22 +208,11 @@ async fn a_master_that_was_cut_off_has_old_names_until_it_has_caught_up() {
         let allowed = allowed.clone();
         async move { allowed.acquire().await.unwrap().forget() }
     };
-    let set_leader = |leader: Option<&str>| {
-        let leader_http = leader.map(str::to_owned);
-        cluster.set_leadership(Leadership { leader_http, ..Leadership::default() });
-    };
-    let is_leaderless = |now: &ZoneFreshness| matches!(now, ZoneFreshness::Leaderless(_));
-    set_leader(Some("m2:80"));
+    cluster.set_leadership(Leadership { leader_http: Some("m2:80".to_owned()), ..Leadership::default() });
     tokio::spawn(run(cluster.clone(), outputs, empty, catch_up, CancellationToken::new()));
     assert!(observed.wait_for(|now| *now == ZoneFreshness::Current).await.is_ok());
-    set_leader(None);
-    assert!(observed.wait_for(is_leaderless).await.is_ok());
-    set_leader(Some("m2:80"));
-    for _ in 0..100 {
-        tokio::task::yield_now().await;
-    }
-    assert!(matches!(*observed.borrow(), ZoneFreshness::Leaderless(_)));
-    permits.add_permits(1);
+    assert!(observed.wait_for(|now| matches!(now, ZoneFreshness::Unconfirmed(_))).await.is_ok());
+    permits.add_permits(100);
     assert!(observed.wait_for(|now| *now == ZoneFreshness::Current).await.is_ok());
 }
 

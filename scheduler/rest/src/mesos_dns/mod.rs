@@ -499,7 +499,7 @@ mod tests {
         let mut parts = test.watch().await;
         let time = Duration::from_secs(DNS_LEADERLESS_SECONDS_MAX + 1);
         let since = std::time::Instant::now().checked_sub(time).unwrap();
-        test.freshness.send_replace(ZoneFreshness::Leaderless(since));
+        test.freshness.send_replace(ZoneFreshness::Unconfirmed(since));
         assert!(parts.next().await.is_none());
     }
 }
