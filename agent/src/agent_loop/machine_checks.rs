@@ -106,6 +106,7 @@ impl AgentLoop {
         }
         let engine = self.registry.get(RuntimeKind::Docker).map(|it| it.conditions()).unwrap_or_default();
         let has_commands = self.core.running().any(|(_, kind)| kind == RuntimeKind::Process);
+        self.resolver.check_freshness(self.leader.is_open());
         let dns = self.resolver.condition(engine.dns, has_commands);
         let lacks_limits = self.registry.all().any(|runtime| !runtime.has_limits());
         let limits = engine.limits.or_else(|| lacks_limits.then(|| NO_LIMITS.to_owned()));

@@ -19,8 +19,9 @@ mod port_opener;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use base::freshness::BEHIND_AFTER;
 use dns::resolver::{ClusterNames, Listener, ServedCluster};
 use dns::{DnsMetrics, ForwardSettings, LastAnswers, Upstream};
 use rustix::process::{Pid, geteuid, getpid};
@@ -72,6 +73,8 @@ pub struct TaskResolver {
     upstream: Upstream,
     /// What masters have answered last, also to the agent before this one.
     last_answers: LastAnswers,
+    /// Since when tasks get these although the agent has a leader.
+    behind_since: Option<Instant>,
     /// Acts while the agent does not run. Most of what it has to know is known here. `None` if it is not wanted.
     standby: Option<StandbyProcess>,
     /// Why the standby process could not be started or told the last time.
@@ -142,6 +145,7 @@ pub(crate) async fn start_with(
         own_addresses,
         upstream: Upstream::new(forwarding, servers),
         last_answers,
+        behind_since: None,
         standby,
         standby_error: None,
         is_off: listening.is_err(),
@@ -224,8 +228,32 @@ impl TaskResolver {
         of_engine
             .filter(|_| is_wanted && self.addresses.bridge.is_none())
             .or_else(|| self.problem.clone())
+            .or_else(|| self.closed_masters())
             .or_else(|| self.bridge_probe.as_ref()?.problem())
             .or_else(|| lacks_mount.then(|| COMMANDS_NEED_ROOT.to_owned()))
+    }
+
+    /// Notes whether the resolver is behind although the agent has a leader, so that some master must be current.
+    pub(crate) fn check_freshness(&mut self, has_leader: bool) {
+        if has_leader && self.last_answers.are_in_use() {
+            self.behind_since.get_or_insert_with(Instant::now);
+        } else {
+            self.behind_since = None;
+        }
+    }
+
+    fn closed_masters(&self) -> Option<String> {
+        if self.behind_since?.elapsed() < BEHIND_AFTER {
+            return None;
+        }
+        let masters = Vec::from_iter(
+            self.masters.borrow().iter().map(|it| format!("port {} of {}", it.port(), it.ip())),
+        );
+        Some(format!(
+            "its tasks get outdated addresses from DNS, and no new names, because no master answers its queries. Open {} to \
+             this machine, for UDP and TCP",
+            masters.join(" and ")
+        ))
     }
 
     /// Returns the name servers of the masters, separated by commas, if the `resolv.conf` of commands doesn't lead to the cluster.

@@ -4,7 +4,7 @@
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::ResponseCode;
@@ -36,6 +36,8 @@ struct LastAnswersInner {
     answers: Mutex<Cache>,
     /// Notified when an answer has changed.
     changed: Notify,
+    /// Alive while no current master answers.
+    outage: Mutex<Weak<()>>,
 }
 
 impl Default for LastAnswers {
@@ -43,11 +45,24 @@ impl Default for LastAnswers {
     fn default() -> Self {
         // However old an answer is, there is no other one.
         let answers = Mutex::new(Cache::new(Duration::MAX));
-        Self(Arc::new(LastAnswersInner { answers, changed: Notify::new() }))
+        Self(Arc::new(LastAnswersInner { answers, changed: Notify::new(), outage: Mutex::default() }))
     }
 }
 
 impl LastAnswers {
+    /// Whether clients get answers from the past, because no current master answers.
+    pub fn are_in_use(&self) -> bool {
+        self.0.outage.lock().strong_count() > 0
+    }
+
+    /// Makes [`Self::are_in_use`] true until the result is dropped.
+    pub(super) fn begin_use(&self) -> Arc<()> {
+        let mut outage = self.0.outage.lock();
+        let alive = outage.upgrade().unwrap_or_default();
+        *outage = Arc::downgrade(&alive);
+        alive
+    }
+
     /// Reads the answers that an earlier process has written with [`Self::keep_in`]. There are none if the file
     /// cannot be read.
     pub fn read(file: &Path) -> Self {

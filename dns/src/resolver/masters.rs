@@ -1,7 +1,7 @@
 //! Asks the masters about names of the cluster, for the resolver of an agent.
 //!
-//! A master that has had no leader for some seconds answers with SERVFAIL, since its names may be old, and
-//! the next one is asked. While no master has a leader, names are answered from the past: by a master that
+//! A master that is [behind](base::freshness) answers with SERVFAIL, and the next one is asked.
+//! While no master has a leader, names are answered from the past: by a master that
 //! can be reached, which knows all names but those of the leader, or else from the last answers. The last answers come first if
 //! they are newer than that master's data, or if it has not had a leader since its start. Meanwhile the masters are asked once a
 //! second whether one has a leader again, so that no client waits for masters that do not answer.
@@ -211,7 +211,7 @@ impl MasterLookup {
     /// Notes that no master has a leader, and begins to look for one that has.
     fn begin_outage(self: &Arc<Self>, reachable: Arc<[SocketAddr]>) {
         if self.leaderless.lock().replace(reachable).is_none() {
-            tokio::spawn(wait_for_leader(Arc::downgrade(self)));
+            tokio::spawn(wait_for_leader(Arc::downgrade(self), self.last_answers.begin_use()));
         }
     }
 
@@ -253,7 +253,7 @@ fn prefers_last(last_age: Option<Duration>, master_age: Option<Duration>) -> boo
 
 /// Looks for a master with a leader until there is one, or until the client is dropped. The first attempt is
 /// made at once: the question that got no answer may have been lost.
-async fn wait_for_leader(client: Weak<MasterLookup>) {
+async fn wait_for_leader(client: Weak<MasterLookup>, _outage: Arc<()>) {
     let mut is_reported = false;
     loop {
         let Some(client) = client.upgrade() else { return };

@@ -1,6 +1,7 @@
 //! Tests of DNS while masters, agents or outside resolvers are away.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::process::Command;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,7 @@ use faults::netns_cluster::{DNS, Role};
 use faults::network::NetworkNode;
 use faults::{namespace, rest, start_cluster};
 use gantry_tests::in_namespace;
+use harness::cargo::run_command;
 use harness::{
     ProcessCluster, RestClient, dns_query, free_address, http, programs_dir, wait_for, wait_until,
 };
@@ -75,6 +77,31 @@ fn a_leader_that_is_cut_off_gives_no_old_answers() -> anyhow::Result<()> {
         cluster.network.heal(old, &others)?;
         others.iter().try_for_each(|node| cluster.network.heal(*node, &[old]))?;
         resolves(old, "second").map(drop)
+    })
+}
+
+#[test]
+fn an_agent_whose_queries_a_firewall_drops_has_a_problem_with_the_port_to_open() -> anyhow::Result<()> {
+    in_namespace(|_| {
+        let cluster = ProcessCluster::new()?;
+        let _master = cluster.master()?;
+        let resolver = address_for_resolver();
+        let _agent =
+            cluster.agent_with("agent-1", "process", &["--resolver-ip", &resolver.ip().to_string()])?;
+        wait_until("the first answer", || dns_query::address(resolver, "leader.mesos"))?;
+        let port = cluster.at.dns.port();
+        let nft = |rules: &str| run_command(Command::new("nft").arg(rules));
+        nft(&format!(
+            "table inet closed {{ chain input {{ type filter hook input priority 0; meta l4proto {{ tcp, udp }} th dport {port} drop; }}; }}"
+        ))?;
+        let has_problem = || {
+            let _may_fail = dns_query::address(resolver, WEB);
+            let problems = cluster.get("/v1/status")?["problems"].to_string();
+            anyhow::Ok(problems.contains(&format!("Open port {port} of")))
+        };
+        wait_for("the problem", has_problem)?;
+        nft("delete table inet closed")?;
+        wait_for("its end", || Ok(!has_problem()?))
     })
 }
 
