@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::ensure;
 use devtools::clients::marathon_clients;
 use harness::cargo::{output_of, root};
-use harness::{Daemon, ProcessCluster, RestClient, free_address, http, packages, programs_dir, prometheus};
+use harness::{
+    Daemon, ProcessCluster, RestClient, free_address, http, packages, programs_dir, prometheus, wait_for,
+};
 use serde_json::json;
 
 use crate::ingress::front_proxy::haproxy;
@@ -102,5 +105,62 @@ fn marathon_python_and_the_dcos_cli_list_addresses_that_answer() -> anyhow::Resu
             output_of(command.env("PYTHONDONTWRITEBYTECODE", "1").env("DCOS_DIR", cluster.path("dcos")))?;
         assert_eq!(printed.matches("up_on_port").count(), 2, "{client}: {printed}");
     }
+    Ok(())
+}
+
+#[test]
+fn traefik_2_and_marathon_python_lose_no_request_in_ten_updates() -> anyhow::Result<()> {
+    let [interpreter, _] = marathon_clients::interpreters()?;
+    let mut traefik = Command::new(packages::from_conda("traefik=2")?);
+    let (RentedCluster { cluster, .. }, address) = (&RentedCluster::start()?, free_address()?);
+    let update = |number: u32| {
+        let cmd = format!("exec {} answer release-{number}", programs_dir()?.join("actor").display());
+        let checks =
+            json!([{"path": "/", "intervalSeconds": 1, "timeoutSeconds": 5, "maxConsecutiveFailures": 60}]);
+        cluster.request_ok(
+            "PUT",
+            "/v2/apps/web",
+            &json!({"cmd": cmd, "instances": 3, "healthChecks": checks}),
+        )?;
+        wait_for("the update", || Ok(cluster.get("/v2/deployments")? == json!([])))
+    };
+    update(0)?;
+
+    let master = format!("http://{}", cluster.http());
+    traefik.args(["--global.checkNewVersion=false", "--global.sendAnonymousUsage=false"]);
+    traefik.args([
+        format!("--entryPoints.web.address={address}"),
+        format!("--providers.marathon.endpoint={master}"),
+    ]);
+    let mut traefik = Daemon::start(&mut traefik, &cluster.path("traefik.log"))?;
+    let visit = || http::tcp(address, "GET", "/", &[])?.success().map(drop);
+    traefik.wait_until("its route", visit)?;
+    let failures = std::thread::scope(|scope| {
+        let updating = scope.spawn(|| (1..=10).try_for_each(update));
+        let mut failures = Vec::new();
+        while !updating.is_finished() {
+            failures.extend(visit().err());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        updating.join().expect("it does not panic").map(|()| failures)
+    })?;
+    ensure!(
+        failures.is_empty(),
+        "{} requests through Traefik failed: {:?}",
+        failures.len(),
+        failures.first()
+    );
+
+    // Alone, so that it does not profit from Traefik's event stream.
+    traefik.stop()?;
+    let mut python = Command::new(interpreter);
+    python.arg(root().join("tests/clients/follow_tasks.py")).arg(master).env("PYTHONDONTWRITEBYTECODE", "1");
+    let _python = Daemon::start(&mut python, &cluster.path("python.log"))?;
+    let has_seen = |release: &str| wait_for(release, || Ok(cluster.log("python.log").contains(release)));
+    has_seen("release-10")?;
+    (11..=20).try_for_each(update)?;
+    has_seen("release-20")?;
+    let answers = cluster.log("python.log");
+    assert_eq!(answers.lines().find(|line| line.starts_with("failed")), None);
     Ok(())
 }

@@ -110,6 +110,7 @@ impl RestConnection {
         let usual = [
             (header::HOST, Some(self.host.as_str())),
             (header::ACCEPT, Some(request.accept)),
+            (header::USER_AGENT, Some(api::OWN_CLIENT)),
             (header::AUTHORIZATION, self.authorization.as_deref()),
             (header::CONTENT_TYPE, request.body.as_ref().map(|(kind, _)| *kind)),
         ];

@@ -121,6 +121,8 @@ pub struct MasterContext {
     pub dns_metrics: OnceLock<Arc<DnsMetrics>>,
     /// When it has last answered for which names.
     pub asked_names: OnceLock<Arc<dns::AskedNames>>,
+    /// Has a receiver for each event stream whose client may send traffic to tasks.
+    event_followers: watch::Sender<()>,
     /// What keeps new tasks away from agents; maintained by the agent server of the leader.
     agent_conditions: watch::Sender<Arc<AgentConditions>>,
     /// The last term of this leader for which `agent_conditions` are known.
@@ -204,6 +206,7 @@ impl MasterContext {
             agents_held_back: AtomicUsize::new(0),
             dns_metrics: OnceLock::new(),
             asked_names: OnceLock::new(),
+            event_followers: watch::Sender::default(),
             agent_conditions: watch::Sender::default(),
             conditions_term: watch::Sender::default(),
             placement_holds: watch::Sender::default(),
@@ -249,6 +252,22 @@ impl MasterContext {
     /// the state.
     pub fn watch_restores(&self) -> watch::Receiver<u64> {
         self.restored.subscribe()
+    }
+
+    /// Records that a client has read the addresses of tasks, as if it had asked DNS for all names.
+    pub fn note_reader_of_tasks(&self) {
+        if let Some(asked) = self.asked_names.get() {
+            asked.note_any();
+        }
+    }
+
+    /// Counts a client that follows events and may send traffic to tasks, until the result is dropped.
+    pub fn count_event_follower(&self) -> watch::Receiver<()> {
+        self.event_followers.subscribe()
+    }
+
+    pub(crate) fn has_event_followers(&self) -> bool {
+        self.event_followers.receiver_count() > 0
     }
 
     /// Returns the time since the start of this master, by a clock that cannot be set.

@@ -2,7 +2,9 @@
 //!
 //! Two kinds of servers give out the addresses of tasks. Every master answers for the zone. On the cluster network, agents answer the
 //! short names; most of these lead to lasting addresses, but `tasks.NAME` and the names of replicas can lead to single tasks. All of
-//! them are asked. An app for which one of them does not reply is left out, and its tasks wait for a whole TTL.
+//! them are asked. If an agent does not reply, the tasks wait for a whole TTL. If a master does not, nothing is found out.
+//!
+//! Clients that read tasks or events from the REST API, such as Traefik, count as if they had asked for every name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -29,9 +31,6 @@ const ANSWER_BYTES_MAX: usize = 64;
 
 /// Returns the apps of which these commands take tasks out of DNS, and whose delay may be shortened.
 pub(super) fn leaving_apps(state: &State, commands: &[Command]) -> BTreeSet<AppId> {
-    if state.agents.len() > AGENTS_MAX {
-        return BTreeSet::new();
-    }
     let tasks = commands.iter().flat_map(|command| match command {
         Command::DelayKill { tasks } => &tasks[..],
         _ => &[],
@@ -52,13 +51,14 @@ pub(super) async fn inquire(
     let began = Instant::now();
     let (index, left_by) = (state.index, state.now);
     let agents = Vec::from_iter(state.agents.keys().cloned());
-    let leaving: BTreeMap<AppId, Vec<Ipv4Addr>> =
-        apps.into_iter().filter_map(|app| Some((app.clone(), network_addresses(&state, &app)?))).collect();
+    let addresses_of =
+        |app: &AppId| if agents.len() > AGENTS_MAX { None } else { network_addresses(&state, app) };
+    let leaving = BTreeMap::from_iter(apps.iter().map(|app| (app.clone(), addresses_of(app))));
     drop(state);
     sleep(SETTLE_TIME).await;
 
     // One call to each agent serves all apps.
-    let addresses = Vec::from_iter(leaving.values().flatten().copied());
+    let addresses = Vec::from_iter(leaving.values().flatten().flatten().copied());
     let (masters, age_on_agents) =
         tokio::join!(peers.dns_answers(index), last_answer_of_agents(&cluster, agents, addresses));
     let Some(masters) = masters else { return Vec::new() };
@@ -66,12 +66,14 @@ pub(super) async fn inquire(
     let elapsed = began.elapsed();
     let mut found = Vec::new();
     for (app, addresses) in leaving {
-        let mut cached =
+        let by_masters =
             masters.iter().map(|master| master.cached_for(&app, elapsed)).max().unwrap_or_default();
-        if !addresses.is_empty() {
-            let Some(age) = age_on_agents else { continue };
-            cached = cached.max((elapsed + NETWORK_TTL).saturating_sub(age));
-        }
+        let by_agents = match (addresses, age_on_agents) {
+            (Some(addresses), _) if addresses.is_empty() => Duration::ZERO,
+            (Some(_), Some(age)) => (elapsed + NETWORK_TTL).saturating_sub(age),
+            _ => Duration::from_secs(cluster.options.zone.ttl.into()),
+        };
+        let cached = by_masters.max(by_agents);
         found.push((app, CachedNames { left_by, cached_millis: cached.as_millis() as u64 }));
     }
     found

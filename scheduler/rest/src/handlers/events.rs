@@ -91,7 +91,12 @@ pub(crate) fn stream(api: &Arc<ApiContext>, request: &ApiRequest) -> ApiResult {
     }
     let (frames, queue) = mpsc::channel(1);
     let events = EventStream::open(api, request.client.clone(), StreamOptions::of(api, request), frames);
-    system::tasks::spawn(events.run(Arc::clone(api), api.stream_end(request)));
+    let running = events.run(Arc::clone(api), api.stream_end(request));
+    let follower = request.may_direct_traffic().then(|| api.cluster.unrestricted().count_event_follower());
+    system::tasks::spawn(async move {
+        running.await;
+        drop(follower);
+    });
     // A stream can end within a long event. Its connection is cut then, so that no client takes the beginning for the whole.
     let body = stream::try_unfold((queue, true), |(mut queue, is_whole)| async move {
         match queue.recv().await {

@@ -56,11 +56,19 @@ pub(super) fn call<'a>(
     if let Err(refused) = check(request, target) {
         return Box::pin(async { Err(refused) });
     }
+    if request.is_read() && request.may_direct_traffic() && lists_tasks(target.route.path) {
+        api.cluster.unrestricted().note_reader_of_tasks();
+    }
     let id = match target.id.strip_suffix(target.operation.suffix) {
         Some("") if !target.operation.suffix.is_empty() => "/",
         id => id.unwrap_or_default(),
     };
     (target.operation.handler)(HandlerCall { api, request, body, id, item: &target.item })
+}
+
+/// Whether a route of Marathon's can have the addresses of tasks, which then have to outlast the answer as if it were one of DNS.
+fn lists_tasks(route: &str) -> bool {
+    ["/v2/apps", "/v2/groups", "/v2/pods", "/v2/tasks"].iter().any(|resource| route.starts_with(resource))
 }
 
 fn check(request: &ApiRequest, target: &RouteMatch) -> ApiResult<()> {

@@ -67,6 +67,11 @@ impl ApiRequest {
         self.headers.get(api::OVERRIDE_PROTECTION).is_some_and(|value| value == "true")
     }
 
+    /// Whether its client may send traffic to the tasks that it learns of, as Traefik does. The web UI has paths of its own.
+    pub fn may_direct_traffic(&self) -> bool {
+        self.headers.get(header::USER_AGENT).is_none_or(|agent| agent != api::OWN_CLIENT)
+    }
+
     /// Splits a request into its parsed head and its unread body.
     pub fn new(request: Request) -> (Self, Body) {
         let (mut parts, body) = request.into_parts();

@@ -45,9 +45,12 @@ impl Peers {
         if self.cluster.state().index < index {
             return None;
         }
-        let ttl_seconds = self.cluster.options.zone.ttl;
+        let (asked, ttl_seconds) = (self.cluster.asked_names.get()?, self.cluster.options.zone.ttl);
+        if self.cluster.has_event_followers() {
+            asked.note_any();
+        }
         // An answer matters until it has expired, and for the second that a request may take after that.
-        let answers = self.cluster.asked_names.get()?.recent(Duration::from_secs(u64::from(ttl_seconds) + 1));
+        let answers = asked.recent(Duration::from_secs(u64::from(ttl_seconds) + 1));
         Some(MasterAnswers { answers, ttl_seconds })
     }
 }

@@ -2,15 +2,18 @@
 //! they leave the routing table and the DNS names that they share with others, and their agents are told when the answers that
 //! clients have cached are too old to be used, and no ingress has traffic for them any more.
 //!
-//! That is one TTL and a second, unless the leader learns that the last answers are older ([`CachedNames`]).
+//! That is a second after the last answer has expired. The leader asks all masters when they gave theirs ([`CachedNames`]). One that
+//! does not say it may be cut off, and then names the task until it knows that it is [behind](base::freshness).
 //!
 //! A task ends at once if it is not ready, if a user has named it, or if its app is removed. If no ready task would be left,
 //! all end at once: with the delay, clients would find none for longer.
 
 use std::collections::HashSet;
 
+use base::freshness::BEHIND_AFTER;
 use base::ids::TaskId;
 use base::time::Timestamp;
+use mutants::Mutant;
 use spec::app::App;
 use state::{KillReason, Task};
 
@@ -33,7 +36,7 @@ pub struct CachedNames {
     pub cached_millis: u64,
 }
 
-/// Returns the longest delay for the tasks of an app.
+/// Returns the delay for the tasks of an app that all name servers stop naming at once.
 fn delay_millis(app: &App, settings: &ControlSettings) -> u64 {
     match app.task_kill_delay_seconds {
         Some(seconds) => u64::from(seconds) * 1000,
@@ -43,12 +46,17 @@ fn delay_millis(app: &App, settings: &ControlSettings) -> u64 {
 
 /// Returns when the delay of a task is over. One that the app has set is never shortened: it may have other clients in mind.
 fn end_of_delay(view: &AppView<'_>, app: &App, task: &Task) -> Timestamp {
-    let longest = view.on_current_clock(task.condition_since).plus_millis(delay_millis(app, view.settings));
+    let since = view.on_current_clock(task.condition_since);
+    let usual = since.plus_millis(delay_millis(app, view.settings));
     match view.cached_names {
-        Some(names) if app.task_kill_delay_seconds.is_none() && task.condition_since <= names.left_by => {
-            longest.min(view.on_current_clock(names.left_by).plus_millis(names.cached_millis + MARGIN_MILLIS))
+        _ if app.task_kill_delay_seconds.is_some() => usual,
+        Some(names) if task.condition_since <= names.left_by => {
+            usual.min(view.on_current_clock(names.left_by).plus_millis(names.cached_millis + MARGIN_MILLIS))
         }
-        _ => longest,
+        _ if view.state.masters.len() > 1 && !mutants::is_enabled(Mutant::OutliveTask) => {
+            usual.plus_millis(BEHIND_AFTER.as_millis() as u64)
+        }
+        _ => usual,
     }
 }
 
