@@ -46,6 +46,8 @@ impl AgentLoop {
             request.rights.as_ref().is_some_and(|rights| !rights.policy.allows_all_host_paths());
         let no_new_privs =
             request.rights.as_ref().is_some_and(|rights| rights.policy.allow_root == Some(false));
+        let closed_addresses =
+            request.rights.as_ref().map(|rights| rights.closed_addresses.clone()).unwrap_or_default();
         let login = rights::cluster_login(&request);
         // Simulated tasks have no files and no user, and never read their environment.
         let real = request.runtime != RuntimeKind::Hollow;
@@ -112,6 +114,7 @@ impl AgentLoop {
             devices,
             has_raw_sockets,
             no_new_privs,
+            closed_addresses,
             kept_files,
             part,
         };

@@ -325,6 +325,7 @@ mod tests {
             resolvers: Resolvers::default(),
             devices: Vec::new(),
             has_raw_sockets: true,
+            closed_addresses: Vec::new(),
             has_data: false,
             shared_volumes: Vec::new(),
             image: None,

@@ -90,6 +90,8 @@ pub struct LaunchSpec {
     /// Whether no program gives a command without an image rights that its user lacks, as `sudo` does. The policy forbids root
     /// then, so commands and containers are also kept apart.
     pub no_new_privs: bool,
+    /// See [`TaskRights::closed_addresses`](spec::wire::TaskRights::closed_addresses).
+    pub closed_addresses: Vec<std::net::IpAddr>,
     /// What else a container needs that is one of several in its task.
     pub part: Option<Box<TaskPart>>,
 }

@@ -143,6 +143,7 @@ pub fn launch(task: &TaskId, sandbox: PathBuf, fields: Value) -> LaunchSpec {
         resolvers: Resolvers::default(),
         devices: Vec::new(),
         has_raw_sockets: true,
+        closed_addresses: Vec::new(),
         has_data: false,
         shared_volumes: Vec::new(),
         image: None,

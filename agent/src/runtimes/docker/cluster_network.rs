@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -147,7 +148,7 @@ impl DockerRuntime {
         let mut endpoint = endpoints.remove(&named).unwrap_or_default();
         if network == NETWORK {
             let address = &mut endpoint.ipam_config.get_or_insert_default().ipv4_address;
-            *address = address.take().or(self.free_address().await?);
+            *address = address.take().or(self.free_address(&launch.closed_addresses).await?);
             endpoints.insert(network, endpoint);
         } else {
             endpoints.extend(self.plain_endpoints(&launch.app, network, endpoint).await?);
@@ -162,7 +163,7 @@ impl DockerRuntime {
 
     /// Chooses the address of a new container. Docker would pass on that of a stopped one at once, with the rights that the
     /// table still gives it, and a container that starts again would get another.
-    async fn free_address(&self) -> Result<Option<String>, RuntimeError> {
+    async fn free_address(&self, closed: &[IpAddr]) -> Result<Option<String>, RuntimeError> {
         let network = self.find_network(NETWORK).await?.unwrap_or_default();
         let subnet = network.labels.and_then(|labels| labels.get(SUBNET_LABEL)?.parse::<Ipv4Net>().ok());
         let containers = self.exec_transport.version.list(TASK_LABEL).await.map_err(errors::runtime_error)?;
@@ -178,7 +179,16 @@ impl DockerRuntime {
         // The first is the machine's.
         let all: Vec<_> = subnet.iter().flat_map(Ipv4Net::hosts).skip(1).collect();
         let next = || all[NEXT_ADDRESS.fetch_add(1, Ordering::Relaxed) % all.len()].to_string();
-        Ok(std::iter::repeat_with(next).take(all.len()).find(|address| !taken.contains(address)))
+        taken.extend(closed.iter().map(IpAddr::to_string));
+        let free = std::iter::repeat_with(next).take(all.len()).find(|address| !taken.contains(address));
+        if free.is_none() && !closed.is_empty() {
+            return Err(RuntimeError::Failed(
+                "the free addresses of this machine may still get the traffic of other tasks, from a machine that is behind; \
+                 `clusterctl status` names it"
+                    .to_owned(),
+            ));
+        }
+        Ok(free)
     }
 
     async fn running_container_of(&self, app: &AppId) -> Result<String, RuntimeError> {

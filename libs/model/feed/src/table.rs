@@ -96,6 +96,11 @@ impl<R> Default for Replica<R> {
 }
 
 impl<R: Row + Clone> Replica<R> {
+    /// Returns the version of the last complete table; 0 before the first.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
     /// Returns the next version once its last part has arrived. After an error only a snapshot helps, which a new session brings.
     pub fn receive(&mut self, part: &RoutesPart) -> io::Result<Option<Table<R>>> {
         self.received.extend(&part.json);

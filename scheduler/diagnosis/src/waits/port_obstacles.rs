@@ -41,7 +41,7 @@ impl PortObstacle {
             let obstacle = |(port, problem): (u16, PortProblem<'_>)| match problem {
                 PortProblem::NotAllowed => Some(Self::NotAllowed(port)),
                 PortProblem::Taken(task) => Self::of_holder(state, entry, port, task),
-                PortProblem::Planned | PortProblem::Kept(_) => None,
+                PortProblem::Planned | PortProblem::Kept(_) | PortProblem::Listed(_) => None,
             };
             let of_all_ports: Option<Vec<Self>> =
                 required.fixed.iter().filter_map(problem).map(obstacle).collect();
@@ -127,7 +127,7 @@ pub(super) fn is_port_kept(state: &State, entry: &AppEntry, report: &QueueReport
         required.fixed.iter().any(|port| match agent.fixed_port_problem(&required, *port) {
             Some(PortProblem::NotAllowed) => true,
             Some(PortProblem::Taken(task)) => stays(state, task),
-            Some(PortProblem::Planned | PortProblem::Kept(_)) | None => false,
+            Some(PortProblem::Planned | PortProblem::Kept(_) | PortProblem::Listed(_)) | None => false,
         })
     })
 }
@@ -252,7 +252,7 @@ pub fn blocked_upgrade(state: &State, entry: &AppEntry) -> Option<String> {
         let may_have = |port: &u16| match agent.fixed_port_problem(&required.ports, *port) {
             Some(PortProblem::Taken(task)) => task.app() == Some(&app.id),
             Some(PortProblem::NotAllowed) => false,
-            Some(PortProblem::Planned | PortProblem::Kept(_)) | None => true,
+            Some(PortProblem::Planned | PortProblem::Kept(_) | PortProblem::Listed(_)) | None => true,
         };
         !agent.is_lost
             && required.ports.fixed.iter().all(may_have)

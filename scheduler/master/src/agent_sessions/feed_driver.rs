@@ -143,6 +143,11 @@ async fn run_rounds(server: &AgentServer) {
         publish(cluster, &mut round);
         let pause = (begun.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         let is_behind = sessions.send(round.updates, pause.as_micros() / PAUSE_PER_SESSION.as_micros());
+        if let Some(release) = round.release
+            && let Err(error) = cluster.propose(release).await
+        {
+            debug!(%error, "the addresses of ended tasks were not released");
+        }
         if let Some(command) = round.command {
             // The table that follows from the command should not wait for a pause.
             match cluster.propose(command).await {

@@ -14,7 +14,7 @@ const BYTES_MAX: usize = 1 << 20;
 /// Adds the rights of all tasks that are about to be launched. Secrets stay encrypted. Returns false, and leaves the
 /// rest out, if the secrets of several tasks take too much room for one message.
 pub fn add(state: &State, assignments: &mut Assignments) -> bool {
-    if state.access.policies.is_empty() && state.access.secrets.is_empty() {
+    if state.access.policies.is_empty() && state.access.secrets.is_empty() && state.network.is_none() {
         return true;
     }
     let (is_single, mut bytes) = (assignments.to_run.len() == 1, 0);
@@ -87,7 +87,9 @@ fn rights(state: &State, task: &Task) -> TaskRights {
         TaskSecret { name: name.clone(), value }
     });
     let needs_user = task.id.run().is_some() && policy.allow_root == Some(false);
+    let agent = state.agents.get(&task.agent).filter(|_| task.app.cluster_network().is_some());
     TaskRights {
+        closed_addresses: agent.into_iter().flat_map(|agent| agent.former_addresses()).collect(),
         reserved_users: if policy.allow_root == Some(false) {
             state.users_reserved_from(task)
         } else {

@@ -1,7 +1,8 @@
 //! The leader's feed of tables: an agent gets a snapshot when it connects or has fallen behind, and then differences. Pure.
 //!
 //! Each round derives the rows of the apps and runs that have changed. `publisher` keeps the versions of one table, and `backends`
-//! knows which tasks ingresses still use. `agent_sessions::feed_driver` runs the rounds, and so does the simulator.
+//! knows which tasks ingresses still use. `releases` frees the addresses of those that have ended.
+//! `agent_sessions::feed_driver` runs the rounds, and so does the simulator.
 //!
 //! A table is a set of rows, such as one backend or one container. The feed compares the state with that of its last round,
 //! skipping what both share (`derived/table_changes.rs`), and derives the rows of only the apps and runs that differ. An agent
@@ -13,6 +14,7 @@
 
 mod backends;
 mod publisher;
+mod releases;
 #[cfg(test)]
 mod tests;
 
@@ -25,10 +27,11 @@ use planner::control::IngressBackends;
 use routes::{IngressReport, RoutingTable};
 use spec::wire::MasterMessage;
 use spec::wire::network::{DEFAULT_POOLS, DEFAULT_TUNNEL_PORT, NetworkReport, NetworkSettings, NetworkTable};
-use state::{Command, KillReason, NetworkCommand, RoutingScope, State, TableChanges};
+use state::{Command, KillReason, MachineCommand, NetworkCommand, RoutingScope, State, TableChanges};
 
 use backends::RouteVersions;
 use publisher::{Delivery, Publisher};
+use releases::{BackendReleases, Followers};
 
 type NetworkReports = BTreeMap<AgentId, Arc<NetworkReport>>;
 
@@ -112,6 +115,8 @@ pub struct FeedRound {
     pub backends: IngressBackends,
     /// A change of the network to propose.
     pub command: Option<Command>,
+    /// A release of former backends to propose. No table waits for it.
+    pub release: Option<Command>,
     /// The reports of the agents that run an ingress, or should.
     pub(crate) ingresses: BTreeMap<AgentId, Arc<IngressReport>>,
     /// The last log index whose routes all whole ingresses have.
@@ -136,6 +141,7 @@ pub struct TableFeed {
     routes: RouteVersions,
     /// For agents without an ingress of their own: only the published ports, and so no keys.
     ports: RouteVersions,
+    releases: BackendReleases,
 }
 
 impl TableFeed {
@@ -168,7 +174,15 @@ impl TableFeed {
         let mut expected = input.state.ingress_agents().filter(|agent| !agent.names_withdrawn);
         let is_any_awaited = expected.any(|agent| !round.ingresses.contains_key(&agent.id));
         round.ingress_index = self.routes.confirm(&own, is_any_awaited, &mut round.backends.draining);
-        self.ports.confirm(&on_demand, false, &mut round.backends.draining);
+        let ports_index = self.ports.confirm(&on_demand, false, &mut round.backends.draining);
+        let mut followers =
+            Followers { sessions: BTreeMap::new(), indexes: [round.ingress_index, ports_index] };
+        for (agent, subscriber) in input.subscribers {
+            let report = followers.sessions.entry(agent).or_default();
+            *report = report.or(subscriber.ingress.as_deref());
+        }
+        let release = self.releases.next(&input.state, &followers);
+        round.release = release.map(MachineCommand::ReleaseBackends).map(Command::Machine);
         if is_any_awaited || !round.ingresses.is_empty() {
             round.backends.listed = self.routes.listed.clone();
         }

@@ -209,6 +209,7 @@ impl WorkQueue {
             | Event::RunEnded { .. }
             | Event::Evicted { .. }
             | Event::Autoscaled { .. }
+            | Event::AppRequested { .. }
             | Event::TimeSetBack
             | Event::OpeningsChanged
             | Event::QuotaChanged { .. } => {}

@@ -80,13 +80,19 @@ pub(super) fn missing(required: &PortRequirements, agent: &AgentView<'_>) -> Age
         PortProblem::Taken(task) => PortLack::Taken(port, TaskHolder::of(task.instance.owner.clone())),
         PortProblem::Planned => PortLack::Planned(port),
         PortProblem::Kept(app) => PortLack::Kept(port, TaskHolder::of(app.clone())),
+        PortProblem::Listed(app) => PortLack::Listed(port, TaskHolder::of(app.clone())),
         PortProblem::NotAllowed => {
             PortLack::NotAllowed { port, allowed: [&agent.info.ports[..], &agent.info.fixed_ports].concat() }
         }
     });
     let problems: Vec<PortLack> = problems.collect();
-    match problems.is_empty() {
-        true => AgentLack::PortCount { needed: agent.ports_used(required), free: agent.usable_ports() },
-        false => AgentLack::Ports(problems),
+    let (needed, free, listed) =
+        (agent.ports_used(required), agent.usable_ports(), agent.former_port_count());
+    if !problems.is_empty() {
+        AgentLack::Ports(problems)
+    } else if listed > 0 && needed <= free + listed {
+        AgentLack::ListedPorts
+    } else {
+        AgentLack::PortCount { needed, free }
     }
 }

@@ -95,9 +95,9 @@ impl PlacementReason {
     /// Whether a task of an app or of a run is in the way on one agent.
     pub(super) fn names_holder(&self) -> bool {
         let has_holder = |lack: &AgentLack| match lack {
-            AgentLack::Ports(ports) => {
-                ports.iter().any(|it| matches!(it, PortLack::Taken(..) | PortLack::Kept(..)))
-            }
+            AgentLack::Ports(ports) => ports
+                .iter()
+                .any(|it| matches!(it, PortLack::Taken(..) | PortLack::Kept(..) | PortLack::Listed(..))),
             lack => matches!(lack, AgentLack::RoomKept(_) | AgentLack::Held(_)),
         };
         matches!(self, Self::Lacks(lacks) if lacks.iter().any(has_holder))
@@ -194,7 +194,13 @@ pub enum AgentLack {
     RoomKept(TaskHolder),
     #[error("its capacity is held for {0}, which is ahead in the queue")]
     Held(TaskHolder),
+    #[error("its free ports may still get the traffic of other tasks{BEHIND}")]
+    ListedPorts,
 }
+
+/// Why a former backend keeps its port.
+const BEHIND: &str =
+    ", from a machine that is behind (`clusterctl status` names it; start its agent, or declare it off)";
 
 impl AgentLack {
     fn hide_outside(&mut self, group: &GroupId) {
@@ -202,7 +208,9 @@ impl AgentLack {
             Self::Closed(reason) => reason.hide_outside(group),
             Self::RoomKept(holder) | Self::Held(holder) => holder.hide_outside(group),
             Self::Ports(ports) => ports.iter_mut().for_each(|port| match port {
-                PortLack::Taken(_, holder) | PortLack::Kept(_, holder) => holder.hide_outside(group),
+                PortLack::Taken(_, holder) | PortLack::Kept(_, holder) | PortLack::Listed(_, holder) => {
+                    holder.hide_outside(group)
+                }
                 PortLack::Planned(_) | PortLack::NotAllowed { .. } => {}
             }),
             // No wildcard: a new variant has to say whether it names something of others.
@@ -213,6 +221,7 @@ impl AgentLack {
             | Self::Amount(_)
             | Self::Devices(_)
             | Self::PortTwice(_)
+            | Self::ListedPorts
             | Self::PortCount { .. } => {}
         }
     }
@@ -230,6 +239,8 @@ pub enum PortLack {
     Kept(u16, TaskHolder),
     #[error("port {port} is outside of the agent's ports {} (allow it with --fixed-ports {port})", ranges_text(.allowed))]
     NotAllowed { port: u16, allowed: Vec<(u16, u16)> },
+    #[error("port {0} may still get the traffic of {1}{BEHIND}")]
+    Listed(u16, TaskHolder),
 }
 
 /// Formats ranges of ports as the options of agents name them: `31000-32000,33000`.

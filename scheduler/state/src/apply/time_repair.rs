@@ -138,6 +138,9 @@ impl<'a> TimeVisitor<'a> {
                 &mut agent.names_withdrawn_at,
                 &mut agent.scheduling_since,
             ]);
+            for address in Vec::from_iter(agent.former_backends.keys().copied()) {
+                self.times(agent.former_backends.get_mut(&address).map(|former| &mut former.staged_at));
+            }
             if let Scheduling::Draining { deadline: Some(deadline) } = &mut agent.scheduling {
                 *deadline = agent.scheduling_since.plus_millis(deadline.millis_since(since));
             }

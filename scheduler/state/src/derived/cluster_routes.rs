@@ -1,19 +1,19 @@
 //! The part of the routing table that belongs to no app: the proxies in front, the route to the masters, and the withdrawn
 //! ingresses.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use mutants::Mutant;
 use routes::{HttpRoute, RouteRules, RoutingTable, WeightedBackend};
 
-use crate::model::{Agent, MasterInfo, State};
+use crate::model::{MasterInfo, State};
 
 /// What stands for the app in the route of the web UI and the API. It is no valid id.
 pub const API_ROUTE: &str = "(api)";
 /// The masters have limits of their own, and some requests wait for minutes.
 const API_TIMEOUT_MILLIS: u32 = 3_600_000;
-/// A few outer addresses of ingresses are enough.
+/// To ask a few other ingresses is enough.
 const DOORS_MAX: usize = 8;
 
 impl State {
@@ -30,22 +30,24 @@ impl State {
             ..HttpRoute::default()
         };
         let routes = settings.api_host.iter().map(route).collect();
-        let (withdrawn, doors) = (self.withdrawn_ingresses(), self.outer_doors());
+        let (withdrawn, doors) = (self.withdrawn_ingresses(), self.doors());
         RoutingTable { routes, front: settings.front.clone(), withdrawn, doors, ..RoutingTable::default() }
     }
 
-    /// Returns the addresses at which an agent that is cut off can ask whether other ingresses serve.
-    fn outer_doors(&self) -> Vec<SocketAddr> {
-        let door = |agent: &Arc<Agent>| {
-            let ip =
-                agent.info.public_ingress_ips().next().or(agent.info.outside.other_ips.first().copied())?;
-            Some(SocketAddr::new(ip, agent.info.outside.ingress?.port()))
-        };
-        let mut doors = Vec::from_iter(self.ingress_agents().filter_map(door).take(DOORS_MAX));
-        doors.sort();
-        doors.dedup();
-
-        if doors.len() > 1 { doors } else { Vec::new() }
+    /// Returns the addresses at which an ingress that is behind can ask whether others are: those in the cluster, and outer ones in
+    /// case that network is cut.
+    fn doors(&self) -> Vec<SocketAddr> {
+        let asked = Vec::from_iter(self.ingress_agents().take(DOORS_MAX));
+        if asked.len() < 2 || mutants::is_enabled(Mutant::AskNobody) {
+            return Vec::new();
+        }
+        let mut doors = BTreeSet::new();
+        for info in asked.iter().map(|agent| &agent.info) {
+            doors.extend(info.ingress_address());
+            let outer = info.public_ingress_ips().next().or(info.outside.other_ips.first().copied());
+            doors.extend(outer.zip(info.outside.ingress).map(|(ip, at)| SocketAddr::new(ip, at.port())));
+        }
+        doors.into_iter().collect()
     }
 
     /// Whether the API has this host. An app with a path of it would get the cookies of the web UI.

@@ -17,7 +17,8 @@ use std::net::SocketAddr;
 
 use base::ids::{AppId, GroupId};
 use routes::{
-    AuthUrl, BackendProtocol, HttpRoute, PathMatch, PortRoute, PortTransport, RoutingTable, WeightedBackend,
+    AuthUrl, BackendProtocol, BackendTask, HttpRoute, PathMatch, PortRoute, PortTransport, RoutingTable,
+    WeightedBackend,
 };
 use spec::app::routing::{AppRoute, RouteAddress, RouteOptions, RouteOrigin};
 use spec::app::{App, PortSelector, Protocol, Publication};
@@ -104,6 +105,11 @@ impl State {
             RoutingScope::Declared => self.routing.apps().collect(),
             RoutingScope::WithLocalhost => self.apps.keys().collect(),
         }
+    }
+
+    /// Whether any app has a route.
+    pub fn has_routes(&self) -> bool {
+        self.routing.apps().next().is_some()
     }
 
     /// Whether a route asks all agents to listen on its port.
@@ -249,15 +255,22 @@ impl State {
         for RouteStatus { app, route, .. } in routes.into_iter().filter(|status| status.obstacle.is_none()) {
             let backends = self.backends(&app, &route);
             let alive = self.alive(&app, &route, &backends);
+            let tasks = backends.iter().map(|RouteBackend { task, address }| {
+                (
+                    *address,
+                    BackendTask { id: task.id.to_string(), version: task.app.config_version().to_string() },
+                )
+            });
             // With equal weights, canaries get the share that their number gives them.
-            let backends =
+            let weighted =
                 backends.iter().map(|it| WeightedBackend { address: it.address, weight: 1 }).collect();
             let (port, transport) = match route.address {
                 RouteAddress::Tcp(port) => (port, PortTransport::Tcp),
                 RouteAddress::Udp(port) => (port, PortTransport::Udp),
                 RouteAddress::Host { .. } | RouteAddress::HttpPort(_) => {
                     table.routes.push(HttpRoute {
-                        backends,
+                        backends: weighted,
+                        tasks: tasks.collect(),
                         alive,
                         auth_backends: self.auth_backends(&app, &route).unwrap_or_default(),
                         maintenance: self.maintenance_of(&app).map(|(_, page)| page.allow.clone()),
@@ -275,7 +288,7 @@ impl State {
                 transport,
                 is_loopback,
                 is_published,
-                backends,
+                backends: weighted,
                 alive,
                 proxy_protocol: route.options.proxy_protocol,
                 withheld: Vec::new(),

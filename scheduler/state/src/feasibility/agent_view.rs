@@ -36,6 +36,8 @@ pub struct AgentView<'a> {
     pub ports: &'a OrdMap<u16, TaskId>,
     /// Host ports that the plan has given to tasks.
     pub planned_ports: Option<&'a BTreeSet<u16>>,
+    /// See [`crate::Agent::former_backends`].
+    pub former_backends: &'a OrdMap<std::net::SocketAddr, crate::FormerBackend>,
     /// Devices of its tasks.
     pub devices: &'a OrdMap<DeviceId, TaskId>,
     /// Devices that the plan has given to tasks, by their positions among those of the agent.

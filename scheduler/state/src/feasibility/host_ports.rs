@@ -1,6 +1,7 @@
 //! The host ports that a task requires, and whether an agent can provide them (marathon.md section 2.4).
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use base::ids::{AgentId, AppId, TaskId};
 use spec::app::{HostPort, Protocol};
@@ -15,6 +16,8 @@ pub struct PortRequirements {
     pub requested: Vec<HostPort>,
     /// The ports that the app asks for by number, each once.
     pub fixed: Vec<u16>,
+    /// The app, if it asks for any. It may have the ports of its own former backends.
+    app: Option<AppId>,
     /// A port that the app asks for twice with the same protocol, so that no agent can provide it.
     pub conflict: Option<u16>,
     /// Whether the fixed ports may be others than those that the agent allows.
@@ -32,6 +35,8 @@ pub enum PortProblem<'a> {
     Planned,
     /// It is kept for the next task of this app.
     Kept(&'a AppId),
+    /// A table may still send the traffic of this app there.
+    Listed(&'a AppId),
     /// It is neither among the agent's ports nor among those that it allows by number.
     NotAllowed,
 }
@@ -58,6 +63,9 @@ impl PortRequirements {
                 }
                 _ => ports.requested.push(HostPort::Dynamic),
             }
+        }
+        if !ports.fixed.is_empty() {
+            ports.app = Some(template.id().clone());
         }
         ports
     }
@@ -112,17 +120,35 @@ impl AgentView<'_> {
         required.dynamic_count() + own.count() as u64
     }
 
-    /// Whether the agent may choose `port` for a task: it is among its own, and neither a task nor another program has it.
+    /// Whether the agent may choose `port` for a task: it is among its own, neither a task nor another program has it, and no table
+    /// leads there.
     pub fn is_port_free(&self, port: u16) -> bool {
         is_in(&self.info.ports, port)
             && self.port_holder(port).is_none()
             && self.busy_ports().binary_search(&port).is_err()
+            && self.former_user(port).is_none()
+    }
+
+    /// Returns the app of the former backend that had a port.
+    fn former_user(&self, port: u16) -> Option<&AppId> {
+        self.former_backends.get(&SocketAddr::new(self.info.ip, port)).map(|former| &former.app)
+    }
+
+    /// Returns the number of its own ports that are free, but for former backends.
+    pub fn former_port_count(&self) -> u64 {
+        let of_host = self.former_backends.keys().filter(|address| address.ip() == self.info.ip);
+        let is_idle = |port: &u16| {
+            is_in(&self.info.ports, *port)
+                && self.port_holder(*port).is_none()
+                && self.busy_ports().binary_search(port).is_err()
+        };
+        of_host.map(SocketAddr::port).filter(is_idle).count() as u64
     }
 
     /// Returns the number of ports that the agent may choose from.
     pub fn usable_ports(&self) -> u64 {
         let busy = self.busy_ports().iter().filter(|port| self.port_holder(**port).is_none());
-        self.available.ports.saturating_sub(busy.count() as u64)
+        self.available.ports.saturating_sub(busy.count() as u64 + self.former_port_count())
     }
 
     fn busy_ports(&self) -> &[u16] {
@@ -141,7 +167,9 @@ impl AgentView<'_> {
             return Some(PortProblem::NotAllowed);
         }
         let kept = required.kept.get(self.id).filter(|(kept, _)| *kept == port);
-        self.port_holder(port).or_else(|| kept.map(|(_, app)| PortProblem::Kept(app)))
+        let former = self.former_user(port).filter(|app| Some(*app) != required.app.as_ref());
+        let problem = self.port_holder(port).or_else(|| kept.map(|(_, app)| PortProblem::Kept(app)));
+        problem.or(former.map(PortProblem::Listed))
     }
 
     fn port_holder(&self, port: u16) -> Option<PortProblem<'_>> {

@@ -39,6 +39,14 @@ pub enum Event {
     AppPut { id: AppId, definition: KeptVersion, created: bool, bytes: usize },
     /// An app was removed; its tasks may still be ending.
     AppRemoved { app: Arc<App> },
+    /// A client has changed or removed a single app. `request` has the method and the path.
+    AppRequested {
+        id: AppId,
+        definition: KeptVersion,
+        created: bool,
+        request: String,
+        client: Option<std::net::IpAddr>,
+    },
     /// The last task of a removed app has ended, and the app's entry was dropped.
     AppGone { id: AppId },
     /// The root version has changed, because of a change in this group.

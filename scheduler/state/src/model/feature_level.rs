@@ -124,6 +124,7 @@ impl Command {
             Command::Job(JobCommand::StartWith(run)) => run.belongs_to_client,
             Command::Backup(BackupCommand::Enable(settings)) => settings.is_off,
             Command::Access(AccessCommand::SetOpening { .. })
+            | Command::Machine(crate::model::MachineCommand::ReleaseBackends(_))
             | Command::RecordFailure(_)
             | Command::TakeBackDeployment { .. }
             | Command::Volume(VolumeCommand { step: VolumeStep::NoteHostPath(_), .. }) => true,

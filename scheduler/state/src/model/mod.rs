@@ -82,6 +82,7 @@ pub use tasks::memory_estimates::MemoryEstimate;
 pub use tasks::task::*;
 pub use tasks::task_inputs::{TaskInputs, Unrestored};
 pub use traffic::certificates::*;
+pub use traffic::former_backends::{BackendRelease, FormerBackend, TableReach};
 pub use traffic::ingress_pages::IngressPage;
 pub use traffic::network::*;
 pub use traffic::route_owners::{RouteObstacle, RouteOwners};

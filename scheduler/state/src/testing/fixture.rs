@@ -97,6 +97,7 @@ pub fn add_agent(state: &mut State, info: AgentInfo) -> AgentId {
         names_withdrawn_at: Timestamp::default(),
         scheduling: Scheduling::Eligible,
         scheduling_since: Timestamp::default(),
+        former_backends: Default::default(),
         reserved: Resources::default(),
         best_effort: Resources::default(),
         unreserved_mib: 0,

@@ -94,6 +94,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         test.run_job(request.into());
         use_firewall(&mut test);
         super::backups::use_backups_that_are_off(&mut test);
+        super::former_backends::use_former_backends(&mut test);
     }
     test
 }

@@ -17,6 +17,7 @@ mod evictions;
 mod external_volumes;
 mod failures;
 mod formats;
+mod former_backends;
 mod gangs;
 mod group_releases;
 mod groups;

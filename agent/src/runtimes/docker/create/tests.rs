@@ -58,6 +58,7 @@ pub(crate) fn launch(fields: Value) -> LaunchSpec {
         },
         devices: Vec::new(),
         has_raw_sockets: true,
+        closed_addresses: Vec::new(),
         has_data: false,
         shared_volumes: Vec::new(),
         image: None,

@@ -184,6 +184,12 @@ impl AgentInfo {
         if self.outside.is_name_unknown { self.ip.to_string() } else { self.hostname.clone() }
     }
 
+    /// Returns where other machines of the cluster reach its ingress, if it runs one for all routes.
+    pub fn ingress_address(&self) -> Option<SocketAddr> {
+        let at = self.outside.ingress?;
+        Some(if at.ip().is_unspecified() { SocketAddr::new(self.ip, at.port()) } else { at })
+    }
+
     /// Returns the public addresses at which its ingress listens.
     pub fn public_ingress_ips(&self) -> impl Iterator<Item = IpAddr> {
         let is_served = |ip: &IpAddr| self.outside.ingress.is_some_and(|at| at.is_ipv6() || ip.is_ipv4());

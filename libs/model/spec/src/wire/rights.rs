@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use std::net::IpAddr;
+
 use base::ids::GroupId;
 use base::tagged::{self, Error, Record, UnknownFields};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
@@ -21,6 +23,8 @@ pub struct TaskRights {
     pub reserved_users: Vec<String>,
     /// The cluster's [logins](crate::task::registry) for the registries of its images.
     pub logins: Vec<TaskSecret>,
+    /// Addresses on the cluster network that may still get the traffic of other tasks. Since version 13.
+    pub closed_addresses: Vec<IpAddr>,
 }
 
 /// The fields that follow those of the policy, so their tags are higher than any that it can get.
@@ -28,12 +32,14 @@ struct AfterPolicy {
     user_group: Option<GroupId>,
     reserved_users: Vec<String>,
     logins: Vec<TaskSecret>,
+    closed_addresses: Vec<IpAddr>,
 }
 
 base::tagged_fields!(AfterPolicy {
     128 user_group = None;
     129 reserved_users = Vec::<String>::new();
     130 logins = Vec::<TaskSecret>::new();
+    131 closed_addresses = Vec::<IpAddr>::new();
 });
 
 /// The policy follows the secrets, since it may get fields that an older agent does not know.
@@ -41,19 +47,21 @@ impl Record for TaskRights {
     fn put_fields(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         tagged::put(&self.secrets, out)?;
         self.policy.put_fields(out)?;
-        let Self { user_group, reserved_users, logins, .. } = self;
+        let Self { user_group, reserved_users, logins, closed_addresses, .. } = self;
         AfterPolicy {
             user_group: user_group.clone(),
             reserved_users: reserved_users.clone(),
             logins: logins.clone(),
+            closed_addresses: closed_addresses.clone(),
         }
         .put_fields(out)
     }
 
     fn take_fields(rest: &mut &[u8]) -> Result<Self, Error> {
         let (secrets, policy) = (tagged::take(rest)?, Policy::take_fields(rest)?);
-        let AfterPolicy { user_group, reserved_users, logins } = AfterPolicy::take_fields(rest)?;
-        Ok(Self { policy, secrets, user_group, reserved_users, logins })
+        let AfterPolicy { user_group, reserved_users, logins, closed_addresses } =
+            AfterPolicy::take_fields(rest)?;
+        Ok(Self { policy, secrets, user_group, reserved_users, logins, closed_addresses })
     }
 }
 
@@ -102,6 +110,7 @@ mod tests {
             user_group: Some(GroupId::root()),
             reserved_users: vec!["ann".into()],
             logins: vec![TaskSecret { name: "docker.io".to_owned(), value: Some(b"{}".to_vec()) }],
+            closed_addresses: vec![[10, 1, 2, 3].into()],
         };
         let mut fields = Vec::new();
         rights.put_fields(&mut fields).unwrap();

@@ -30,6 +30,7 @@ impl Agent {
             names_withdrawn_at: base::time::Timestamp::default(),
             scheduling: Scheduling::Eligible,
             scheduling_since: base::time::Timestamp::default(),
+            former_backends: OrdMap::new(),
             reserved: Resources::default(),
             unreserved_mib: 0,
             best_effort: Resources::default(),

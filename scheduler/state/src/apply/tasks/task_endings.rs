@@ -220,6 +220,7 @@ impl ApplyContext<'_> {
         let Some(task) = self.state.remove_task(id) else {
             return;
         };
+        self.state.keep_addresses_of(&task);
         self.state.charge(&task);
         let fate = self.count_exit(&task, &ending);
         if fate == InstanceFate::GoesOn {
@@ -273,6 +274,7 @@ impl ApplyContext<'_> {
             let Some(task) = self.state.remove_task(id) else {
                 continue;
             };
+            self.state.keep_addresses_of(&task);
             let gone = Ending::new(TaskState::Gone, message, self.state.now);
             if task.app.schedule.is_none() || self.end_scheduled(&task, &gone) == InstanceFate::GoesOn {
                 self.queue_restart(&task);

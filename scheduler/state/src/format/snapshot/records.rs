@@ -173,6 +173,7 @@ pub(super) struct GroupsRecord {
     pub(super) memory_estimates: Vec<(AppId, crate::MemoryEstimate)>,
     /// Number of records of the history, which come before this one.
     pub(super) past_runs: usize,
+    pub(super) keeps_former_backends: bool,
 }
 
 base::tagged_fields!(GroupsRecord {
@@ -187,6 +188,7 @@ base::tagged_fields!(GroupsRecord {
     9 open_doors = Vec::new();
     10 memory_estimates = Vec::new();
     11 past_runs = 0;
+    12 keeps_former_backends = false;
 });
 
 pub(super) struct RootChangeRecord {
@@ -234,6 +236,7 @@ pub(super) struct MoreOfAgent {
     pub(super) scheduling: Scheduling,
     pub(super) scheduling_since: Timestamp,
     pub(super) names_withdrawn_at: Timestamp,
+    pub(super) former_backends: Vec<(std::net::SocketAddr, crate::FormerBackend)>,
 }
 
 base::tagged_fields!(MoreOfAgent {
@@ -241,6 +244,7 @@ base::tagged_fields!(MoreOfAgent {
     129 scheduling = Scheduling::Eligible;
     130 scheduling_since = Timestamp::default();
     131 names_withdrawn_at = Timestamp::default();
+    132 former_backends = Vec::new();
 });
 
 #[derive(Serialize, Deserialize)]
@@ -614,6 +618,7 @@ impl GroupsRecord {
             open_doors: state.machines.open_doors.to_vec(),
             memory_estimates: state.memory_estimates.clone().into_iter().collect(),
             past_runs: state.history.count(),
+            keeps_former_backends: state.machines.keeps_former_backends,
         }
     }
 }
@@ -652,6 +657,7 @@ impl AgentRecord {
             names_withdrawn_at,
             scheduling,
             scheduling_since,
+            former_backends,
             reserved: _,
             unreserved_mib: _,
             best_effort: _,
@@ -664,6 +670,7 @@ impl AgentRecord {
             scheduling: *scheduling,
             scheduling_since: *scheduling_since,
             names_withdrawn_at: *names_withdrawn_at,
+            former_backends: former_backends.clone().into_iter().collect(),
         };
         Self { id: id.clone(), info: info.clone(), presence: *presence, since: *since, more }
     }

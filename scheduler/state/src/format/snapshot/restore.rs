@@ -80,6 +80,7 @@ impl StateRestorer {
                 open_doors,
                 memory_estimates,
                 past_runs,
+                keeps_former_backends,
             }) => {
                 if accounts != self.state.usage.len() || past_runs != self.state.history.count() {
                     return Err(SnapshotError::Truncated);
@@ -93,6 +94,7 @@ impl StateRestorer {
                 self.state.mirror_defaults = mirror_defaults.into_iter().collect();
                 self.state.machines.records = machines.into_iter().collect();
                 self.state.machines.open_doors = open_doors.into();
+                self.state.machines.keeps_former_backends = keeps_former_backends;
                 self.state.memory_estimates = memory_estimates.into_iter().collect();
             }
             SnapshotRecord::Volumes(record) => {
@@ -252,7 +254,8 @@ fn run(state: &State, record: RunRecord) -> Result<Run, SnapshotError> {
 }
 
 fn agent(record: AgentRecord) -> Agent {
-    let MoreOfAgent { names_withdrawn, scheduling, scheduling_since, names_withdrawn_at } = record.more;
+    let MoreOfAgent { names_withdrawn, scheduling, scheduling_since, names_withdrawn_at, former_backends } =
+        record.more;
     let new = Agent::new(record.id, record.info, record.since);
     Agent {
         presence: record.presence,
@@ -260,6 +263,7 @@ fn agent(record: AgentRecord) -> Agent {
         names_withdrawn_at,
         scheduling,
         scheduling_since,
+        former_backends: former_backends.into_iter().collect(),
         ..new
     }
 }

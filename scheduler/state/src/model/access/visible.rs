@@ -224,9 +224,10 @@ fn visible_event(event: &Event, group: &GroupId) -> Option<Event> {
     };
     let is_visible = match event {
         Event::AppRemoved { app } => group.contains(app.id.as_str()),
-        Event::AppPut { id, .. } | Event::AppGone { id } | Event::DelayChanged { id } => {
-            group.contains(id.as_str())
-        }
+        Event::AppPut { id, .. }
+        | Event::AppRequested { id, .. }
+        | Event::AppGone { id }
+        | Event::DelayChanged { id } => group.contains(id.as_str()),
         Event::GroupChanged { id: changed, .. } => {
             group.contains(changed.as_str()) || changed.contains(group.as_str())
         }

@@ -2,6 +2,7 @@
 //! leader's memory only.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use base::ids::{AgentId, TaskId};
@@ -14,7 +15,7 @@ use spec::primitives::resources::Resources;
 use spec::wire::AgentInfo;
 
 use crate::feasibility::{AgentView, Amounts, Requirements};
-use crate::model::MostlyEmpty;
+use crate::model::{FormerBackend, MostlyEmpty};
 
 /// An agent that has registered and was not forgotten.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +39,8 @@ pub struct Agent {
     pub scheduling: Scheduling,
     /// Time at which `scheduling` was last set.
     pub scheduling_since: Timestamp,
+    /// The addresses of ended tasks to which some table may still lead. Since level 20.
+    pub former_backends: OrdMap<SocketAddr, FormerBackend>,
     /// Derived: the sum of the resources of its tasks, and of those that claims of volumes reserve. Best-effort tasks are
     /// left out, so that others are placed as if they were not there.
     pub reserved: Resources,
@@ -148,6 +151,7 @@ impl Agent {
             planned_per_agent: &[],
             ports: &self.ports,
             planned_ports: None,
+            former_backends: &self.former_backends,
             devices: &self.devices,
             planned_devices: None,
         }

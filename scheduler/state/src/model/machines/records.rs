@@ -10,7 +10,7 @@ use imbl::OrdMap;
 use mutants::Mutant;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Agent, Presence, State};
+use crate::model::{Agent, BackendRelease, Presence, State};
 
 /// What people have said about one machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,6 +52,8 @@ pub struct Machines {
     pub records: OrdMap<IpAddr, MachineRecord>,
     /// The ingresses that the hook job is told, the primary first.
     pub open_doors: Arc<[AgentId]>,
+    /// Whether agents keep [`Agent::former_backends`]. Since level 20.
+    pub keeps_former_backends: bool,
 }
 
 /// A change of [`Machines`], or of the estimates that placement on them uses.
@@ -68,6 +70,8 @@ pub enum MachineCommand {
     MarkOff(AgentId),
     /// Forgets an agent, and has these volumes start empty although they have a mirror or a backup.
     Forget { agent: AgentId, start_empty: Vec<spec::task::volumes::VolumeKey> },
+    /// Lets other apps have the addresses of tasks that no table lists any more. Since level 20.
+    ReleaseBackends(BackendRelease),
 }
 
 impl State {
@@ -78,7 +82,7 @@ impl State {
     }
 
     /// Whether a person has said that the machine of an agent is off, and it has not been heard since.
-    pub(crate) fn is_known_off(&self, id: &AgentId) -> bool {
+    pub fn is_known_off(&self, id: &AgentId) -> bool {
         let record = self.agents.get(id).and_then(|agent| self.machines.records.get(&agent.info.ip));
         record.is_some_and(|record| record.off_agents.contains(id))
     }
@@ -107,6 +111,13 @@ impl State {
     pub fn ingress_agents(&self) -> impl Iterator<Item = &Arc<Agent>> {
         let agents = self.agents.values();
         agents.filter(|agent| agent.info.outside.ingress.is_some() && agent.presence == Presence::NotLost)
+    }
+
+    /// Returns the addresses at which visitors reach the ingress of an agent: the public ones of its machine, or else those that were
+    /// declared for the cluster, as behind NAT. Empty if neither is known.
+    pub fn public_addresses_of(&self, agent: &Agent) -> Vec<IpAddr> {
+        let own = Vec::from_iter(agent.info.public_ingress_ips());
+        if own.is_empty() { self.certificates.ingress.public_addresses.clone() } else { own }
     }
 
     /// Returns the addresses of the drained ingresses, unless visitors would have no other.
