@@ -342,6 +342,7 @@ fn definition_bytes(event: &Event) -> usize {
     match event {
         Event::AppPut { bytes, .. } => *bytes,
         Event::AppRemoved { app } => app.memory_bytes(),
+        Event::AppRequested { request, .. } => request.len(),
         Event::TaskChanged { message, .. } | Event::TaskEnded { message, .. } => message.len(),
         _ => 0,
     }

@@ -276,7 +276,6 @@ pub(crate) async fn deploy_new(
     })
     .await?;
     let app = Arc::new(App { version: accepted.version, ..Arc::unwrap_or_clone(app) });
-    publish_change(api, request, &app, "pod_created_event");
     Ok((accepted, app))
 }
 
@@ -308,7 +307,7 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes, pa
     let force = request.query.flag("force", false);
     let (accepted, (app, created)) =
         changes::deploy_validated(api, force, document.is_large, compute).await?;
-    publish_stored_app(api, request, &app, created);
+    announce_if_unchanged(api, &accepted, &app);
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     let response = document.with_warnings(response::deployment(status, accepted));
     Ok(if created { with_app_location(api, request, response, app.id.as_str()) } else { response })
@@ -334,7 +333,7 @@ pub(crate) async fn patch(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
     };
     let force = request.query.flag("force", false);
     let (accepted, app) = changes::deploy_validated(api, force, document.is_large, compute).await?;
-    publish_stored_app(api, request, &app, false);
+    announce_if_unchanged(api, &accepted, &app);
     Ok(document.with_warnings(response::deployment(StatusCode::OK, accepted)))
 }
 
@@ -363,14 +362,12 @@ pub(crate) async fn deploy_removal(
     force: bool,
     find: impl Fn(&State) -> ApiResult<AppId>,
 ) -> ApiResult<AcceptedDeployment> {
-    let (accepted, pod) = changes::deploy(api, force, |state| {
+    let (accepted, ()) = changes::deploy(api, force, |state| {
         let id = find(state)?;
         let if_match = etag::expected_version(request, state, id.as_str())?;
-        let pod = state.app(&id).map(|entry| entry.app.clone()).filter(|app| app.is_pod());
-        Ok((AppChanges { remove: vec![id], if_match, ..AppChanges::default() }, pod))
+        Ok((AppChanges { remove: vec![id], if_match, ..AppChanges::default() }, ()))
     })
     .await?;
-    pod.iter().for_each(|pod| publish_change(api, request, pod, "pod_deleted_event"));
     Ok(accepted)
 }
 
@@ -634,27 +631,17 @@ pub(crate) fn with_app_location(
     changes::with_location(response, request, &api.cluster.options().advertised_http, id)
 }
 
-/// Sends an `api_post_event` with the stored definition after a change, if there are event streams. It has its version and
-/// service ports, and is the previous one if nothing differed.
-pub(crate) fn publish_stored_app(api: &ApiContext, request: &ApiRequest, app: &Arc<App>, is_new: bool) {
-    if api.events.has_streams() {
-        let state = api.cluster.state();
-        let stored = state.app(&app.id).map_or(app, |entry| &entry.app);
-        publish_change(api, request, stored, if is_new { "pod_created_event" } else { "pod_updated_event" });
+/// Sends the `api_post_event` of a request that has changed nothing. Those of the others follow from their log entries.
+pub(crate) fn announce_if_unchanged(api: &ApiContext, accepted: &AcceptedDeployment, app: &App) {
+    if accepted.is_logged || !api.events.has_streams() {
+        return;
     }
-}
-
-/// Sends an `api_post_event` to the event streams, if there are any; for a pod, an event of the type `of_pod`.
-fn publish_change(api: &ApiContext, request: &ApiRequest, app: &Arc<App>, of_pod: &'static str) {
-    let client = request.client.address.ip();
-    let event = || match app.is_pod() {
-        // Clients find the id in the path.
-        true => {
-            SseEvent::pod(of_pod, client.to_string(), request.path.replacen("/v2/apps", "/v2/pods", 1), now())
-        }
-        false => SseEvent::api_post(&client.to_string(), &request.path, app.clone(), now()),
-    };
-    api.events.announce(Some(app), event);
+    let state = api.cluster.state();
+    if let (Some(by), Some(stored)) = (api.cluster.requester(), state.app(&app.id))
+        && let Some(event) = SseEvent::of_request(&by.request, by.address, &stored.app, false, now())
+    {
+        api.events.announce(Some(&stored.app), || event);
+    }
 }
 
 /// Returns the app or pod that a path names, or Marathon's 404.

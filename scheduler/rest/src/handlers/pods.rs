@@ -14,7 +14,7 @@ use serde_json::Value;
 use spec::app::App;
 use spec::app::pod;
 use spec::validation::violation::{Violation, Violations};
-use state::{AppEntry, Expect, PutApp, State};
+use state::{AppEntry, PutApp, State};
 use system::clock::now;
 use views::documents::warnings::WARNINGS_MAX;
 use views::json::pod::{killed_instance, stopped_instances};
@@ -138,12 +138,11 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes, pa
         apps::check_version(request, state, path)?;
         let put = vec![PutApp::replacing_current(state, pod.clone())];
         etag::check_creates_only(request, &put)?;
-        let is_new = put[0].expect == Expect::Absent;
-        Ok((AppChanges { put, ..AppChanges::default() }, (pod, is_new)))
+        Ok((AppChanges { put, ..AppChanges::default() }, pod))
     };
     let force = request.query.flag("force", false);
-    let (accepted, (pod, is_new)) = changes::deploy_validated(api, force, is_large, compute).await?;
-    apps::publish_stored_app(api, request, &pod, is_new);
+    let (accepted, pod) = changes::deploy_validated(api, force, is_large, compute).await?;
+    apps::announce_if_unchanged(api, &accepted, &pod);
     Ok(response::with_warned_fields(deployed(request, StatusCode::OK, &pod, accepted), &ignored))
 }
 

@@ -4,6 +4,7 @@
 //! rule 19). Events without a counterpart (agents that register, launch delays, expunged tasks, all of jobs) are
 //! left out. Evictions and decisions of the autoscaler are sent with `extensions=true`.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::{
@@ -95,18 +96,41 @@ impl SseEvent {
         size_of::<Self>() + self.frame.len() + pieces.sum::<usize>()
     }
 
-    /// A client has changed a single app.
-    pub(crate) fn api_post(client_ip: &str, uri: &str, app: Arc<App>, at: Timestamp) -> Self {
+    /// A client has sent a request about a single app or pod. `None` unless Marathon has an event for its route.
+    pub(crate) fn of_request(
+        request: &str,
+        client: Option<IpAddr>,
+        app: &Arc<App>,
+        created: bool,
+        at: Timestamp,
+    ) -> Option<Self> {
+        let (method, path) = request.split_once(' ')?;
+        let mut segments = path.split('/').filter(|segment| !segment.is_empty());
+        let is_of_apps = segments.next() == Some("v2") && matches!(segments.next(), Some("apps" | "pods"));
+        let rest = Vec::from_iter(segments);
+        let is_about_tasks = rest.contains(&"tasks") || rest.iter().any(|segment| segment.contains("::"));
+        let of_pod = match (method, rest.is_empty()) {
+            _ if !is_of_apps => return None,
+            ("POST", true) | ("PUT" | "PATCH", false) if created => "pod_created_event",
+            ("PUT" | "PATCH", false) => "pod_updated_event",
+            ("DELETE", false) if app.is_pod() && !is_about_tasks => "pod_deleted_event",
+            _ => return None,
+        };
+        let client_ip = client.map(|ip| ip.to_string()).unwrap_or_default();
+        Some(if app.is_pod() {
+            // Clients find the id in the path.
+            Self::new(of_pod, at, PodEvent { client_ip, uri: path.replacen("/v2/apps", "/v2/pods", 1) })
+        } else {
+            Self::api_post(&client_ip, path, app.clone(), at)
+        })
+    }
+
+    fn api_post(client_ip: &str, uri: &str, app: Arc<App>, at: Timestamp) -> Self {
         let (event_type, client_ip, uri) = ("api_post_event", json!(client_ip), json!(uri));
         let start = format!("{{\"clientIp\":{client_ip},\"uri\":{uri},\"appDefinition\":");
         let end = format!(",\"eventType\":\"{event_type}\",\"timestamp\":\"{at}\"}}\r\n\r\n");
         let rest = [EventPiece::Definition(app), EventPiece::Text(end.into())];
         Self { event_type, frame: format!("event: {event_type}\r\ndata: {start}").into(), rest: rest.into() }
-    }
-
-    /// A client has created, changed or removed a pod.
-    pub fn pod(event_type: &'static str, client_ip: String, uri: String, at: Timestamp) -> Self {
-        Self::new(event_type, at, PodEvent { client_ip, uri })
     }
 
     /// An event stream has begun or ended.
@@ -196,6 +220,9 @@ impl EventBuilder<'_> {
             }
             Event::AppPut { definition, .. } => self.health_checks_added(definition.app()),
             Event::AppRemoved { app } => self.health_checks_removed(app),
+            Event::AppRequested { definition, created, request, client, .. } => {
+                Vec::from_iter(SseEvent::of_request(request, *client, definition.app(), *created, self.at))
+            }
             Event::AppGone { id } => vec![self.event("app_terminated_event", of_app(id))],
             Event::GroupChanged { id: group, version } => {
                 let fields = GroupChangeEvent { group_id: group.to_string(), version: *version };

@@ -67,6 +67,18 @@ async fn an_event_stream_resumes_at_the_next_leader() {
 }
 
 #[tokio::test]
+async fn a_resumed_stream_has_the_api_post_events_from_when_nobody_listened() {
+    let (first, _) = two().await;
+    first.put("/v2/apps/a?force=true", json!({"instances": 2})).await.expect(200);
+    let mut events = resume(&first, "/v2/events?event_type=api_post_event", "1").await;
+    for uri in ["/v2/apps", "/v2/apps/a"] {
+        let (kind, data) = events.next().await;
+        assert_eq!((kind.as_str(), &data["uri"]), ("api_post_event", &json!(uri)));
+        assert_eq!(data["appDefinition"]["id"], "/a");
+    }
+}
+
+#[tokio::test]
 async fn an_entry_has_its_id_on_its_last_event() {
     let master = TestMaster::new(0).await;
     master.app("/a", json!({})).await;

@@ -106,7 +106,8 @@ pub(crate) async fn deploy_validated<T>(
         }
         let (change, value) = prepared?;
         if !is_proposed {
-            return Ok((accepted(api, &change, change.apps.id, change.state.next_version()), value));
+            let unchanged = accepted(api, &change, change.apps.id, change.state.next_version());
+            return Ok((AcceptedDeployment { is_logged: false, ..unchanged }, value));
         }
 
         match api.cluster.propose(change.command.clone(), deadline).await? {
