@@ -3,19 +3,22 @@
 //! runs in namespaces of its own and needs root.
 
 use std::fs::DirEntry;
+use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use faults::injection::upgrade::{UpgradeArgs, upgrade_cluster};
 use faults::injection::{FaultsArgs, run_faults};
-use faults::netns_cluster::{AGENT_TIMEOUT, NetnsCluster, NodeProcess, Role};
+use faults::netns_cluster::{AGENT_TIMEOUT, DNS, NetnsCluster, NodeProcess, Role};
 use faults::{namespace, prepare_cluster, rest, start_cluster, start_processes, verify};
 use gantry_tests::in_namespace;
 use harness::cargo::{Profile, run_command};
-use harness::{Daemon, http, programs_dir, wait_until};
+use harness::{Daemon, dns_query, http, programs_dir, wait_for, wait_until};
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 
 /// Duration of the phase with faults, in minutes.
@@ -134,6 +137,53 @@ fn a_leader_whose_disk_hangs_keeps_no_agent_and_no_task_is_replaced() -> anyhow:
             verify::check_equal_states(&cluster)
         })?;
         ensure!(verify::steady_tasks(others[0], &id)? == before, "tasks were replaced");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_follower_whose_disk_hangs_stops_answering_from_its_zone() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let mut cluster = start_cluster(&programs_dir()?, scratch, 3, 1)?;
+        let leader = rest::wait_for_leader(&cluster)?;
+        let hung =
+            cluster.nodes(Role::Master).into_iter().find(|node| *node != leader).context("no follower")?;
+        let (at, dns) = (cluster.process(leader).http(), SocketAddr::new(hung.ip(), DNS));
+        start_steady_app(at)?;
+        let name = format!("steady-{}.marathon.mesos", namespace::APP_GROUP);
+        wait_until("the name", || dns_query::address(dns, &name))?;
+
+        let disk = hang_disk(cluster.process(hung), scratch)?;
+        wait_for("the follower to yield", || {
+            change_an_app(at)?;
+            Ok(dns_query::ask(dns, &name, RecordType::A)?.metadata.response_code == ResponseCode::ServFail)
+        })?;
+        dns_query::address(SocketAddr::new(leader.ip(), DNS), &name)?;
+        drop(disk);
+        wait_until("the name again", || dns_query::address(dns, &name)).map(drop)
+    })
+}
+
+#[test]
+fn an_outcome_that_a_follower_passes_on_is_running_when_the_leader_dies() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let mut cluster = start_cluster(&programs_dir()?, scratch, 3, 0)?;
+        let leader = rest::wait_for_leader(&cluster)?;
+        let of_leader = cluster.process(leader).http();
+        let follower =
+            cluster.http_addresses().into_iter().find(|at| *at != of_leader).context("no follower")?;
+        let app = json!({"id": "/waiting", "cmd": "sleep 1000", "cpus": 0.01, "mem": 16});
+        wait_until("an accepted app", || rest::change(follower, "PUT", "/v2/apps/waiting?force=true", &app))?;
+
+        let mut curl = Command::new("curl");
+        curl.args(["-sN", &format!("http://{follower}/v1/outcome/waiting?wait=60")]);
+        let mut curl = curl.stdout(Stdio::piped()).spawn()?;
+        let mut answer = curl.stdout.take().context("no output")?;
+        // The empty line that keeps the connection open.
+        answer.read_exact(&mut [0])?;
+        cluster.process(leader).kill()?;
+        let outcome: Value = serde_json::from_reader(answer)?;
+        ensure!(curl.wait()?.success() && outcome["phase"] == "running", "{outcome}");
         Ok(())
     })
 }

@@ -36,12 +36,7 @@ static WAITING: AtomicU32 = AtomicU32::new(0);
 
 pub(crate) fn get(api: &Arc<ApiContext>, request: &ApiRequest, job: &str, run: &str) -> ApiResult {
     let wait = wait_of(request)?;
-    let run = AwaitedRun {
-        api: api.clone(),
-        id: super::job_runs::run_id(&jobs::job_id(job)?, run)?,
-        fields: if request.query.hides_values { FieldSet::ExtendedWithoutValues } else { FieldSet::Extended },
-        with_dependents: request.query.flag("dependents", false),
-    };
+    let run = AwaitedRun::of(api, request, job, run)?;
 
     // An unknown run gets an error, and no stream.
     let details = run.details()?;
@@ -49,6 +44,12 @@ pub(crate) fn get(api: &Arc<ApiContext>, request: &ApiRequest, job: &str, run: &
         return Ok(response::ok(&RunOutcome { run: details, waiting: run.reason() }));
     }
     Ok(waiting_answer::respond(api, request, wait, run))
+}
+
+/// Returns the answer for a client whose leader has died while it waited: the run as this master knows it.
+pub(crate) fn unfinished(api: &Arc<ApiContext>, request: &ApiRequest, job: &str, run: &str) -> Option<Bytes> {
+    let run = AwaitedRun::of(api, request, job, run).ok()?.details().ok()?;
+    Some(line_of(&RunOutcome { run, waiting: None }))
 }
 
 struct AwaitedRun {
@@ -59,6 +60,19 @@ struct AwaitedRun {
 }
 
 impl AwaitedRun {
+    fn of(api: &Arc<ApiContext>, request: &ApiRequest, job: &str, run: &str) -> ApiResult<Self> {
+        Ok(Self {
+            api: api.clone(),
+            id: super::job_runs::run_id(&jobs::job_id(job)?, run)?,
+            fields: if request.query.hides_values {
+                FieldSet::ExtendedWithoutValues
+            } else {
+                FieldSet::Extended
+            },
+            with_dependents: request.query.flag("dependents", false),
+        })
+    }
+
     fn details(&self) -> ApiResult<RunDetails> {
         super::job_runs::shown_run(&self.api, &self.id, self.fields, self.with_dependents)
     }

@@ -1,16 +1,17 @@
 //! The answer to a request with `wait`: it comes when something is over, or when that time is.
 //!
 //! Until then the body has only empty lines, which keep the connection open and which JSON allows. With `follow` each change is a line
-//! of its own. If this master stops leading, the answer ends early, with things as they are.
+//! of its own. If this master stops leading, the answer ends early, with things as they are. If it dies, the master that has
+//! passed the request on ends the answer.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, BodyDataStream};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -116,4 +117,60 @@ pub(super) fn respond(
     let response = response::plain(StatusCode::OK, Body::from_stream(body));
     let kind = if follows { "application/x-ndjson" } else { "application/json" };
     response::with_header(response, header::CONTENT_TYPE, kind)
+}
+
+/// Passes on the leader's answer line by line. If it breaks off before any JSON, it ends with `unfinished`.
+pub(crate) fn relay(response: Response, unfinished: Bytes) -> Response {
+    response.map(|body| {
+        let relay = Relay { parts: body.into_data_stream(), line: Vec::new(), unfinished: Some(unfinished) };
+        Body::from_stream(stream::unfold(Some(relay), async |relay| {
+            let mut relay = relay?;
+            match relay.next_lines().await {
+                Some(lines) => Some((Ok::<_, Infallible>(lines), Some(relay))),
+                None => Some((Ok(relay.unfinished?), None)),
+            }
+        }))
+    })
+}
+
+struct Relay {
+    parts: BodyDataStream,
+    /// The beginning of the next line.
+    line: Vec<u8>,
+    /// `None` once the client has some JSON.
+    unfinished: Option<Bytes>,
+}
+
+impl Relay {
+    async fn next_lines(&mut self) -> Option<Bytes> {
+        loop {
+            self.line.extend(self.parts.next().await?.ok()?);
+            let Some(end) = self.line.iter().rposition(|byte| *byte == b'\n') else { continue };
+            let lines = Bytes::from_iter(self.line.drain(..=end));
+            if !lines.trim_ascii().is_empty() {
+                self.unfinished = None;
+            }
+            return Some(lines);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_relayed_answer_that_breaks_off_is_whole_json() {
+        for (parts, expected) in [
+            (&["\n", "{\"phase\":\"succ"][..], "\nrunning\n"),
+            (&["{\"a\"", ":1}\n{\"b"], "{\"a\":1}\n"),
+            (&[], "running\n"),
+        ] {
+            let parts =
+                parts.iter().map(|part| Ok(Bytes::from(*part))).chain([Err(std::io::Error::other("cut"))]);
+            let broken = Response::new(Body::from_stream(stream::iter(Vec::from_iter(parts))));
+            let relayed = axum::body::to_bytes(relay(broken, "running\n".into()).into_body(), 1024).await;
+            assert_eq!(relayed.unwrap(), expected);
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! Passes on a request that this master does not answer itself.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use axum::http::{Request, StatusCode, Uri, header};
 use axum::response::Response;
@@ -7,18 +9,21 @@ use bytes::Bytes;
 use master::context::Leadership;
 
 use super::choose::{Decision, RoutingRefusal};
-use super::headers;
+use super::{authorize, headers};
 use crate::context::ApiContext;
-use crate::handlers::exec;
+use crate::handlers::{exec, outcomes, run_outcomes, waiting_answer};
 use crate::leader::leader_proxy::{AttemptFailure, KnownLeader};
+use crate::requests::cost::Cost;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
+use crate::routes::RouteMatch;
 
 /// Sends a request to the leader or redirects its client there, unless the decision is to refuse it.
 pub(super) async fn send(
-    api: &ApiContext,
+    api: &Arc<ApiContext>,
     request: &ApiRequest,
+    target: &RouteMatch,
     body: &Bytes,
     decision: Decision,
     leadership: &Leadership,
@@ -31,7 +36,10 @@ pub(super) async fn send(
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 return exec::tunnel(api, request, response, leadership).map_err(AttemptFailure::Final);
             }
-            return Ok(response);
+            return Ok(match unfinished_outcome(api, request, target, &response) {
+                Some(unfinished) => waiting_answer::relay(response, unfinished),
+                None => response,
+            });
         }
         Decision::Redirect(leader) => {
             let confirmed = confirm_leader(api, KnownLeader { http: &leader, leadership }).await;
@@ -52,6 +60,27 @@ pub(super) async fn send(
         }
     };
     Ok(headers::with_own(api, leadership, own))
+}
+
+/// If the response is an outcome that the leader has begun to wait for, returns what ends it should the leader die.
+fn unfinished_outcome(
+    api: &Arc<ApiContext>,
+    request: &ApiRequest,
+    target: &RouteMatch,
+    response: &Response,
+) -> Option<Bytes> {
+    let is_plain_stream = [header::CONTENT_LENGTH, header::CONTENT_ENCODING]
+        .iter()
+        .all(|name| !response.headers().contains_key(name));
+    if request.cost != Cost::Outcome || response.status() != StatusCode::OK || !is_plain_stream {
+        return None;
+    }
+    let api = authorize::check_rights(api, request, target, &Decision::ServeStale).ok()?;
+    if target.item.is_empty() {
+        Some(outcomes::unfinished(&api, request, &target.id))
+    } else {
+        run_outcomes::unfinished(&api, request, &target.id, &target.item)
+    }
 }
 
 /// Asks a leader whether it leads. A client that is redirected to a dead one takes this master for dead as well, and

@@ -85,7 +85,7 @@ async fn respond(
             let handled = admission.run(&body, handle::call(api, request, target, &body));
             handle::serve(api, request, &decision, &leadership, handled).await
         } else {
-            forward::send(api, request, &body, decision, &leadership).await
+            forward::send(api, request, target, &body, decision, &leadership).await
         };
         drop(work);
         match attempt {
