@@ -1,12 +1,10 @@
-//! Keeps the ingress of this machine running, gives it the leader's routing tables, and reports its state.
+//! Keeps the ingress of this machine running, gives it the leader's routing tables, tells it how old they are, and reports its state.
 //!
 //! The ingress is a process that outlives the agent. The next agent finds it by its control socket, and keeps it if it has the
 //! same program and options. Otherwise it starts another one, which takes over the sockets and the table.
 
-mod isolation;
-
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -25,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use self::isolation::{Isolation, Standing};
+use crate::core::leader::last_contact::LeaderContact;
 use crate::options::IngressChoice;
 use crate::runtimes::process::{PROCESS_NAME, leave_service};
 
@@ -43,9 +41,14 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const START_PAUSE: Duration = Duration::from_secs(5);
 
+/// Returns the directory of the ingress of the agent with this data directory.
+pub(crate) fn dir(data_dir: &Path) -> PathBuf {
+    data_dir.join(DIR)
+}
+
 /// Returns a client for the ingress of the agent with this data directory.
 pub fn client(data_dir: &Path) -> IngressClient {
-    IngressClient::new(data_dir.join(DIR))
+    IngressClient::new(dir(data_dir))
 }
 
 /// Stops the ingress of the agent with this data directory, if one runs.
@@ -68,6 +71,8 @@ pub fn run_process(options: &str) -> io::Result<()> {
 struct SupervisorInput {
     /// The channel to the leader, during a session.
     leader: Option<mpsc::Sender<AgentMessage>>,
+    /// When the leader has last answered.
+    contact: Option<Arc<LeaderContact>>,
     /// The last complete table.
     table: Option<Arc<Table<RouteRow>>>,
     /// Its version if it came in this session, otherwise 0.
@@ -91,7 +96,7 @@ impl IngressHandle {
             return None;
         };
         let supervisor = IngressSupervisor {
-            options: IngressOptions { dir: data_dir.join(DIR), build: build(), ..options.clone() },
+            options: IngressOptions { dir: dir(data_dir), build: build(), ..options.clone() },
             is_embedded: matches!(choice, IngressChoice::Embedded(_)),
             is_on_demand: matches!(choice, IngressChoice::OnDemand(_)),
             ip,
@@ -100,9 +105,6 @@ impl IngressHandle {
             embedded: None,
             failed_start: None,
             applied: None,
-            isolation: Isolation::default(),
-            standing: Standing::default(),
-            doors: Vec::new(),
         };
         let (input, receiver) = watch::channel(SupervisorInput::default());
         let supervisor = AbortOnDropHandle::new(system::tasks::spawn(supervisor.run(receiver)));
@@ -114,10 +116,11 @@ impl IngressHandle {
         self.input.borrow().leader.is_some()
     }
 
-    /// Sets the channel of a new session, or none at the end of one.
-    pub(crate) fn set_leader(&mut self, leader: Option<mpsc::Sender<AgentMessage>>) {
+    /// Sets the channel and the contacts of a new session, or none at the end of one.
+    pub(crate) fn set_leader(&mut self, session: Option<(mpsc::Sender<AgentMessage>, Arc<LeaderContact>)>) {
         self.replica = Replica::default();
-        self.input.send_modify(|input| (input.leader, input.version) = (leader, 0));
+        let (leader, contact) = session.unzip();
+        self.input.send_modify(|input| (input.leader, input.contact, input.version) = (leader, contact, 0));
     }
 
     /// After an error the last table stays in effect.
@@ -152,11 +155,6 @@ struct IngressSupervisor {
     failed_start: Option<(Instant, String)>,
     /// The table that the running ingress got from this agent.
     applied: Option<Arc<Table<RouteRow>>>,
-    isolation: Isolation,
-    /// What the ingress is told with its table.
-    standing: Standing,
-    /// The outer addresses of ingresses in that table.
-    doors: Vec<SocketAddr>,
 }
 
 impl IngressSupervisor {
@@ -194,15 +192,11 @@ impl IngressSupervisor {
     /// Brings the ingress up to date, and returns its state without the traffic. The table counts as passed on even if that
     /// fails, because otherwise one broken ingress would delay the end of every task.
     async fn check(&mut self, input: &SupervisorInput) -> IngressReport {
-        if !self.doors.is_empty() || self.standing != Standing::Connected {
-            let standing = self.isolation.check(input.leader.is_some(), &self.doors).await;
-            if standing != self.standing {
-                (self.standing, self.applied) = (standing, None);
-            }
-        }
-
         let (status, error) = match self.update(input.table.as_ref()).await {
-            Ok(status) => (status, self.failed_start.as_ref().map(|(_, error)| error.clone())),
+            Ok(status) => {
+                self.confirm(input).await;
+                (status, self.failed_start.as_ref().map(|(_, error)| error.clone()))
+            }
             Err(error) => (IngressStatus::default(), Some(error.to_string())),
         };
         let IngressStatus { listeners, mut problems, draining, ejected, backend_errors, .. } = status;
@@ -216,6 +210,18 @@ impl IngressSupervisor {
             ejected,
             backend_errors,
             ..Default::default()
+        }
+    }
+
+    /// Tells the ingress, which has the table of `input`, when that was last known to be the leader's.
+    async fn confirm(&self, input: &SupervisorInput) {
+        let has_table_of_session = input.version > 0;
+        if let Some(contact) = input.contact.as_ref().and_then(|contact| contact.last())
+            && has_table_of_session
+            && !self.is_on_demand
+        {
+            let _the_next_check_shows_it =
+                self.client.confirm(system::clock::since_boot().saturating_sub(contact)).await;
         }
     }
 
@@ -240,12 +246,7 @@ impl IngressSupervisor {
         let is_applied = |table: &Arc<_>| self.applied.as_ref().is_some_and(|it| Arc::ptr_eq(it, table));
         let Some(table) = table.filter(|table| !is_applied(table)) else { return Ok(status) };
         let mut whole = table.whole();
-        self.doors = std::mem::take(&mut whole.doors);
         whole.withdrawn.retain(|ip| *ip == self.ip);
-        whole.is_leaderless = self.standing != Standing::Connected;
-        if self.standing == Standing::CutOff {
-            whole.withdrawn = vec![self.ip];
-        }
         let status = self.client.apply(&whole).await?;
         self.applied = Some(table.clone());
         Ok(status)

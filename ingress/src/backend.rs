@@ -11,12 +11,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::{Mutex, MutexGuard};
-use routes::{BackendProtocol, PortTransport};
+use routes::{BackendProtocol, BackendTask, PortTransport};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -39,6 +40,9 @@ pub struct Backend {
     /// The value of sticky cookies, which is the same on every ingress.
     pub token: u64,
     pub answers: AnswerCounters,
+    /// The address as text, and the task that has it, for the records of requests.
+    pub name: String,
+    pub task: ArcSwap<BackendTask>,
     transport: PortTransport,
     tls: Option<TlsClient>,
     ejected: AtomicBool,
@@ -82,12 +86,15 @@ impl Backend {
     pub fn new(address: SocketAddr, transport: PortTransport, workers: usize) -> Self {
         // FNV-1a, because the hash of the standard library may change between releases.
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-        let token = address.to_string().bytes().fold(0xcbf2_9ce4_8422_2325, mix);
+        let name = address.to_string();
+        let token = name.bytes().fold(0xcbf2_9ce4_8422_2325, mix);
         let pools = (0..workers).map(|_| Mutex::default()).collect();
         Self {
             address,
             token,
             answers: AnswerCounters::default(),
+            name,
+            task: ArcSwap::default(),
             transport,
             tls: None,
             ejected: false.into(),
@@ -95,6 +102,14 @@ impl Backend {
             silent: false.into(),
             given_up: watch::Sender::new(false),
             pools,
+        }
+    }
+
+    pub fn set_task(&self, task: Option<BackendTask>) {
+        if let Some(task) = task
+            && task != **self.task.load()
+        {
+            self.task.store(task.into());
         }
     }
 

@@ -34,6 +34,8 @@ pub enum IngressRequest<T> {
     Stop,
     /// Begins a handover.
     HandOver,
+    /// Says that the table was that of the leader so long ago. The answer is an [`IngressStatus`].
+    Confirm(Duration),
 }
 
 /// The state of an ingress process.
@@ -135,6 +137,11 @@ impl IngressClient {
     /// Replaces the table, and returns when the new one is in effect and written, or the status says why it is not written.
     pub async fn apply(&self, table: &RoutingTable) -> io::Result<IngressStatus> {
         self.call(IngressRequest::Apply(table)).await
+    }
+
+    /// Says that the applied table was that of the leader so long ago.
+    pub async fn confirm(&self, age: Duration) -> io::Result<()> {
+        self.call::<IngressStatus>(IngressRequest::Confirm(age)).await.map(drop)
     }
 
     /// Returns the state of the process.

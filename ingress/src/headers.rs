@@ -74,8 +74,7 @@ impl RequestTarget {
     }
 
     pub fn host_and_port(&self) -> (&str, &str) {
-        let authority = self.authority.to_str().unwrap_or_default();
-        authority.rsplit_once(':').filter(|_| !authority.ends_with(']')).unwrap_or((authority, ""))
+        host_and_port(&self.authority)
     }
 
     /// Returns the query with its `?`.
@@ -86,6 +85,11 @@ impl RequestTarget {
     pub fn path_and_query(&self) -> &str {
         self.uri.path_and_query().map_or("/", |target| target.as_str())
     }
+}
+
+pub fn host_and_port(authority: &HeaderValue) -> (&str, &str) {
+    let authority = authority.to_str().unwrap_or_default();
+    authority.rsplit_once(':').filter(|_| !authority.ends_with(']')).unwrap_or((authority, ""))
 }
 
 /// Returns whether a backend might resolve `path` to something outside the prefix that it seems to have.
@@ -202,7 +206,7 @@ pub(crate) fn rewrite_request(
     let wants_trailers = has_token(headers, &TE, "trailers");
     // The ingress answers `Expect` itself, when the backend is ready for the body.
     remove_hop_by_hop(headers, |name| name == EXPECT.as_str() || is_reserved(name));
-    headers.reserve(7);
+    headers.reserve(8);
     if wants_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }

@@ -38,6 +38,9 @@ const SLOW_HEAD: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\n
 /// How often a connection that its client has half closed looks whether the response is over.
 const HALF_CLOSE_CHECK: Duration = Duration::from_millis(25);
 
+/// How long an ingress that yields waits for one more request on an HTTP/1.1 connection.
+const LAST_REQUEST_WAIT: Duration = Duration::from_secs(2);
+
 /// Picks the certificate for each handshake from the table in effect.
 struct TableCertificates(Arc<Dataplane>);
 
@@ -128,7 +131,7 @@ impl HttpFrontend {
         let head_timeout = self.dataplane.options.head_timeout;
         let mut check = pin!(sleep(head_timeout));
         // A child token has a lock of its own, so workers do not contend each time they poll it.
-        let mut signal = pin!(self.dataplane.retiring.child_token().cancelled_owned());
+        let mut signal = pin!(self.dataplane.standing.end_of_visit().cancelled_owned());
         let mut ending = false;
         loop {
             tokio::select! {
@@ -141,12 +144,17 @@ impl HttpFrontend {
                     signal.set(self.dataplane.stopping.child_token().cancelled_owned());
                     if ending {
                         connection.as_mut().graceful_shutdown();
+                    } else {
+                        check.as_mut().reset(Instant::now() + LAST_REQUEST_WAIT);
                     }
                 }
                 () = &mut check => {
                     let (now, deadline) = (Instant::now(), peer.deadline(head_timeout));
                     // A connection may turn out to be HTTP/2 only after the process has begun to retire.
-                    if peer.is_http2() && !ending && (now >= deadline || peer.is_closing()) {
+                    let is_over = peer.is_http2() && (now >= deadline || peer.is_closing());
+                    // The next request on an idle connection might get a table that is long outdated.
+                    let is_sent_away = peer.is_closing() && self.dataplane.standing.yields();
+                    if !ending && (is_over || is_sent_away) {
                         ending = true;
                         connection.as_mut().graceful_shutdown();
                         check.as_mut().reset(now + LINGER);

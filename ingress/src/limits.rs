@@ -58,6 +58,9 @@ pub(crate) const EJECTION_INTERVAL: Duration = Duration::from_secs(1);
 /// the close could not be repeated.
 pub(crate) const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long another ingress may take to say whether it is ready. A lost SYN is repeated after a second.
+pub(crate) const READINESS_TIMEOUT: Duration = Duration::from_millis(1500);
+
 /// The clients of one UDP port, each of which takes a socket. A further one displaces the longest idle.
 pub(crate) const UDP_FLOWS_MAX: usize = 4096;
 /// How many it displaces. Finding them reads all flows, which each new client must not cause.
@@ -75,8 +78,17 @@ pub const MESSAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
 pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size at which the access log is rotated. One older file is kept, so together they hold over 500,000 requests.
 pub(crate) const ACCESS_LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Lines that wait for the access log's disk. Further ones are dropped, so that the disk cannot delay requests.
-pub(crate) const ACCESS_LOG_QUEUE_MAX: usize = 16_384;
+/// How long the record of a request waits for others, before they are written together.
+pub const RECORD_DELAY: Duration = Duration::from_millis(50);
+/// The records of one worker that wait for the disk, and as many of errors and slow requests. That is some 15,000 of each. Further
+/// ones become a gap, so that the disk cannot delay requests.
+pub(crate) const RECORD_BUFFER_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The records that wait for an agent which is away: about 250,000. Further ones become a gap.
+pub(crate) const SPOOL_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Beyond this, only errors and slow requests are added to them.
+pub(crate) const SPOOL_ORDINARY_BYTES_MAX: u64 = 48 * 1024 * 1024;
+/// What is recorded of a request's path, and of its host and method. Real ones are far shorter.
+pub(crate) const RECORDED_TEXT_BYTES_MAX: usize = 512;
 
 /// The clients that one rate limit tells apart, in about 4 MB. Further ones share a single allowance.
 pub(crate) const RATE_CLIENTS_MAX: usize = 65_536;

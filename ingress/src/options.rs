@@ -13,7 +13,7 @@ use crate::limits::HEAD_TIMEOUT;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IngressOptions {
-    /// The directory for the control socket, the last table and the access log. It is created for its owner alone.
+    /// The directory for the control socket, the last table and the records of requests. It is created for its owner alone.
     pub dir: PathBuf,
     /// Where all routes are served in plain HTTP.
     pub http: Option<SocketAddr>,
@@ -25,7 +25,7 @@ pub struct IngressOptions {
     pub port_ip: IpAddr,
     /// The number of worker threads. The default is one for each processor, up to four.
     pub threads: Option<usize>,
-    /// Writes a line of JSON for each request to `access.log`.
+    /// Also writes the record of each request as JSON to `access.log`.
     pub access_log: bool,
     /// See `HEAD_TIMEOUT`.
     pub head_timeout: Duration,

@@ -16,7 +16,7 @@ const PAGE: &str = "<!doctype html>
 <html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width,initial-scale=1'>
 <title>{{status}} {{title}}</title>
 <style>html{color-scheme:light dark;font:18px/1.5 system-ui,sans-serif}main{max-width:30em;margin:25vh auto 0;padding:0 1em}</style>
-<main><h1>{{title}}</h1><p>{{text}}</p><small>Status {{status}}</small></main></html>
+<main><h1>{{title}}</h1><p>{{text}}</p><small>Status {{status}}, request {{id}}</small></main></html>
 ";
 
 pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
@@ -47,6 +47,7 @@ impl Refusal {
         self,
         pages: &BTreeMap<String, String>,
         app: &str,
+        request_id: &str,
         bodiless: bool,
     ) -> Response<ResponseContent> {
         let OwnAnswer(status, cause) = self.answer;
@@ -60,6 +61,7 @@ impl Refusal {
         let template = ids.find_map(|id| pages.get(&self.kind.key(id))).map_or(PAGE, String::as_str);
         let html = template
             .replace("{{status}}", status.as_str())
+            .replace("{{id}}", request_id)
             .replace("{{title}}", title)
             .replace("{{text}}", text);
         let mut response = plain(status, if bodiless { Bytes::new() } else { html.into() });

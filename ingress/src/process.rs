@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use base::freshness::FRESH_WITHIN;
 use routes::{IngressProblem, RoutingTable};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -17,13 +18,16 @@ use tokio::sync::Mutex;
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::control::{ControlChannel, DRAIN_POLL, IngressRequest, IngressStatus, socket_path};
+use crate::handover;
 use crate::limits::{CONTROL_TIMEOUT, POOL_IDLE_TIMEOUT, RETIREMENT_TIMEOUT, STOP_TIMEOUT};
 use crate::listeners::{ACCEPT_PAUSE, IngressListeners, IngressWorkers};
 use crate::options::IngressOptions;
+use crate::request_log::{self, Recorder};
 use crate::routing::{Dataplane, TableCompiler};
-use crate::{access_log, handover};
+use crate::yielding::Standing;
 
 const TABLE_FILE: &str = "table.json";
 
@@ -47,17 +51,19 @@ pub fn run(options: IngressOptions) -> io::Result<()> {
 pub async fn serve(options: IngressOptions, stop: impl Future<Output = ()>) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(&options.dir)?;
     fs::set_permissions(&options.dir, Permissions::from_mode(0o700))?;
-    let log = options.access_log.then(|| access_log::start(options.dir.join("access.log"))).transpose()?;
-    let (log, log_thread) = log.unzip();
+    let (recorders, log_thread) = request_log::start(&options)?;
     let end = CancellationToken::new();
     let ends_workers = end.clone().drop_guard();
-    let (process, control) = IngressProcess::start(options, log, &end).await?;
+    let (process, control) = IngressProcess::start(options, recorders, &end).await?;
     let (dataplane, workers) = (process.dataplane.clone(), process.workers.clone());
     let process = Arc::new(Mutex::new(process));
 
     let mut sessions = JoinSet::new();
     {
         let mut work = pin!(async {
+            let watching = dataplane.clone();
+            let _watching =
+                AbortOnDropHandle::new(tokio::spawn(async move { watching.standing.watch().await }));
             let mut tick = interval(POOL_IDLE_TIMEOUT);
             while !dataplane.retiring.is_cancelled() {
                 tokio::select! {
@@ -87,9 +93,7 @@ pub async fn serve(options: IngressOptions, stop: impl Future<Output = ()>) -> i
     drop(process.lock().await);
     sessions.shutdown().await;
     drop((ends_workers, process, workers, dataplane));
-    if let Some(thread) = log_thread {
-        let _ = spawn_blocking(|| thread.join()).await;
-    }
+    let _ = spawn_blocking(|| log_thread.join()).await;
     Ok(())
 }
 
@@ -147,7 +151,7 @@ struct IngressProcess {
 impl IngressProcess {
     async fn start(
         options: IngressOptions,
-        access_log: Option<std::sync::mpsc::SyncSender<String>>,
+        recorders: Vec<Arc<Recorder>>,
         end: &CancellationToken,
     ) -> io::Result<(Self, UnixListener)> {
         // Of two processes that start at once, the second must find the first.
@@ -169,16 +173,25 @@ impl IngressProcess {
         };
         let mut compiler = TableCompiler::default();
         let is_loaded = table.is_some();
-        let mut routing = compiler.compile(table.unwrap_or_default(), options.workers());
+        let table: RoutingTable = table.unwrap_or_default();
+        let stopping = CancellationToken::new();
+        let retiring = stopping.child_token();
+        let standing = Standing::new(&retiring);
+        standing.set_doors(&table.doors);
+        if predecessor.is_some() {
+            // The agent that has started this process is about to confirm the table.
+            standing.confirm(FRESH_WITHIN);
+        }
+        let mut routing = compiler.compile(table, options.workers());
         routing.is_ready &= is_loaded;
         let routing = ArcSwap::from_pointee(routing);
-        let stopping = CancellationToken::new();
         let dataplane = Arc::new(Dataplane {
             routing,
             options,
             https_port: 0.into(),
-            access_log,
-            retiring: stopping.child_token(),
+            recorders,
+            standing,
+            retiring,
             stopping,
         });
         let workers = IngressWorkers::start(dataplane.clone(), end)?;
@@ -212,6 +225,7 @@ impl IngressProcess {
         match request {
             IngressRequest::Apply(table) => self.apply(table).await?,
             IngressRequest::Status => {}
+            IngressRequest::Confirm(age) => self.dataplane.standing.confirm(age),
             IngressRequest::Stop => self.dataplane.stopping.cancel(),
             IngressRequest::Traffic => {
                 let traffic = self.compiler.traffic(&self.dataplane.routing.load());
@@ -235,6 +249,7 @@ impl IngressProcess {
     async fn apply(&mut self, table: RoutingTable) -> io::Result<()> {
         let (dataplane, stored) = (self.dataplane.clone(), serde_json::to_vec(&table)?);
         let copy = self.predecessor.is_some().then(|| table.clone());
+        dataplane.standing.set_doors(&table.doors);
         dataplane.routing.store(Arc::new(self.compiler.compile(table, dataplane.options.workers())));
         if let Some(table) = copy {
             self.ask_predecessor(&IngressRequest::Apply(&table)).await;

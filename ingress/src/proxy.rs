@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::backend::Backend;
 use crate::backend::liveness::WatchedStream;
 use crate::balancer::{Balancer, FailedAttempts};
-use crate::exchange::{HttpExchange, ResponseStream};
+use crate::exchange::{HttpExchange, REQUEST_ID, ResponseStream};
 use crate::front::Visitor;
 use crate::headers::{self, OwnAnswer, RequestTarget};
 use crate::limits::{LINGER, REQUEST_TIMEOUT};
@@ -32,6 +32,7 @@ use crate::pages::{self, Refusal, ResponseContent};
 use crate::peer::{Entrance, Occupation, Upload, UploadProgress};
 use crate::routing::{Dataplane, LiveRoute, RouteSettings, Routing};
 use crate::rules::{compression, cors};
+use crate::yielding::Standing;
 
 /// Not 404, which clients and crawlers take as final: the table may be on its way. marathon-lb answers the same.
 const NO_ROUTE: OwnAnswer =
@@ -58,7 +59,7 @@ pub async fn answer(
     occupation: Occupation,
     request: Request<Incoming>,
 ) -> Result<Response<ResponseStream>, Infallible> {
-    let mut exchange = HttpExchange::new(occupation);
+    let mut exchange = HttpExchange::new(occupation, request.headers());
     let (mut head, body) = request.into_parts();
     let (http1, bodiless) = (head.version != Version::HTTP_2, head.method == Method::HEAD);
     exchange.occupation.0.set_body_unread(!body.is_end_stream());
@@ -72,9 +73,11 @@ pub async fn answer(
         Err(refusal) => {
             exchange.refused(refusal.answer.1);
             let app = exchange.settings.as_ref().map_or("", |settings| &settings.route.app);
-            refusal.page(&dataplane.routing.load().pages, app, bodiless)
+            let id = exchange.id.to_str().unwrap_or_default();
+            refusal.page(&dataplane.routing.load().pages, app, id, bodiless)
         }
     };
+    response.headers_mut().insert(REQUEST_ID, exchange.id.clone());
     // Dropping an unread body resets its stream, and curl 7.88 loses a response that arrives together with the reset.
     if !http1 && !body.is_end_stream() {
         tokio::spawn(timeout(LINGER, body.discard()));
@@ -141,18 +144,11 @@ async fn route(
         let visitor = Visitor::of(&routing.front, &exchange.occupation.0, &head.headers);
         let entrance = exchange.occupation.0.entrance;
         let target = RequestTarget::of(&head);
-        exchange.describe(dataplane, &head, target.as_ref().ok(), visitor.ip);
         exchange.is_https = visitor.is_https;
         if head.uri.path() == routes::READINESS_PATH && !matches!(entrance, Entrance::Port(_)) {
-            let mut answer = match routing.is_ready {
-                true => pages::plain(StatusCode::OK, "ready\n".into()),
-                false => pages::plain(StatusCode::SERVICE_UNAVAILABLE, "not ready\n".into()),
-            };
-            if routing.is_leaderless {
-                answer.headers_mut().insert(routes::LEADERLESS_HEADER, 1.into());
-            }
-            return Ok(answer);
+            return Ok(readiness(routing.is_ready, &dataplane.standing));
         }
+        exchange.describe(dataplane, &head, target.as_ref().ok(), &visitor);
         let mut target = target?;
         let token = target.uri.path().strip_prefix("/.well-known/acme-challenge/");
         if let Some(authorization) = token.and_then(|token| routing.challenges.get(token)) {
@@ -196,6 +192,7 @@ async fn route(
     let upgrading = upgrade.is_some();
     let protocol = if upgrading { BackendProtocol::Http1 } else { settings.route.protocol };
     headers::rewrite_request(&mut head, &target, &settings.route, protocol, visitor)?;
+    head.headers.insert(REQUEST_ID, exchange.id.clone());
     if let Some(doors) = &settings.side_doors {
         doors.remove_identity(&mut head.headers);
     }
@@ -284,6 +281,18 @@ async fn route(
         Some(is_accepted) => compression::apply(response, is_accepted),
         None => response.map(Either::Left),
     })
+}
+
+fn readiness(is_open: bool, standing: &Standing) -> Response<ResponseContent> {
+    let mut answer = if is_open && !standing.yields() {
+        pages::plain(StatusCode::OK, "ready\n".into())
+    } else {
+        pages::plain(StatusCode::SERVICE_UNAVAILABLE, "not ready\n".into())
+    };
+    if !standing.is_fresh() {
+        answer.headers_mut().insert(routes::LEADERLESS_HEADER, 1.into());
+    }
+    answer
 }
 
 fn https_location(target: &RequestTarget, https_port: u16) -> String {

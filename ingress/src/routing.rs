@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU16;
-use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
@@ -23,8 +22,10 @@ use crate::balancer::Balancer;
 use crate::metrics::TrafficCounters;
 use crate::options::IngressOptions;
 use crate::peer::Entrance;
+use crate::request_log::Recorder;
 use crate::rules::LiveRules;
 use crate::rules::side_doors::SideDoors;
+use crate::yielding::Standing;
 
 /// What all connections of a process share.
 pub struct Dataplane {
@@ -33,7 +34,9 @@ pub struct Dataplane {
     pub options: IngressOptions,
     /// The port to which plain HTTP is redirected, or 0 while nothing listens for HTTPS.
     pub https_port: AtomicU16,
-    pub access_log: Option<SyncSender<String>>,
+    /// One for each worker.
+    pub recorders: Vec<Arc<Recorder>>,
+    pub standing: Standing,
     /// The process accepts no more connections, and asks its clients to open new ones.
     pub retiring: CancellationToken,
     /// The process also closes idle connections.
@@ -44,6 +47,8 @@ pub struct Dataplane {
 pub struct RouteSettings {
     /// The route, without hosts and backends.
     pub route: HttpRoute,
+    /// What the records of requests call it.
+    pub name: String,
     pub rules: Option<Arc<LiveRules>>,
     /// `None` unless some route of the app restricts access.
     pub side_doors: Option<Arc<SideDoors>>,
@@ -87,10 +92,8 @@ pub struct Routing {
     pub challenges: BTreeMap<String, String>,
     pub front: routes::FrontProxies,
     pub pages: BTreeMap<String, String>,
-    /// Whether balancers are to send visitors here.
+    /// Whether balancers are to send visitors here, unless it has to yield.
     pub is_ready: bool,
-    /// Whether its agent has no leader.
-    pub is_leaderless: bool,
     /// The counters of requests without a route.
     pub unrouted: Arc<TrafficCounters>,
 }
@@ -144,7 +147,6 @@ impl TableCompiler {
             front: table.front,
             pages: table.pages,
             is_ready: table.withdrawn.is_empty(),
-            is_leaderless: table.is_leaderless,
             unrouted: self.counters(""),
         };
         for mut route in table.routes {
@@ -176,8 +178,12 @@ impl TableCompiler {
             if let Some(port) = route.port {
                 routing.route_ports.entry(port).or_insert(routing.routes.len());
             }
+            for backend in balancer.backends() {
+                backend.set_task(route.tasks.remove(&backend.address));
+            }
+            let name = name_of(&route);
             (route.hosts, route.backends, route.alive) = Default::default();
-            let settings = Arc::new(RouteSettings { route, rules, side_doors, counters });
+            let settings = Arc::new(RouteSettings { route, name, rules, side_doors, counters });
             routing.routes.push(LiveRoute { settings, auth_tasks, balancer });
         }
         for port in table.ports {
@@ -283,6 +289,14 @@ impl TableCompiler {
         self.counters.retain(|_, counters| counters.strong_count() > 0);
         self.backends.retain(|_, backend| backend.upgrade().inspect(|backend| backend.sweep()).is_some());
     }
+}
+
+fn name_of(route: &HttpRoute) -> String {
+    let name = match (route.hosts.first(), route.port) {
+        (Some(host), _) => format!("{host}{}", route.path.trim_end_matches('/')),
+        (None, port) => format!(":{}", port.unwrap_or_default()),
+    };
+    name.replace(char::is_control, "")
 }
 
 fn parse(pem: &PemCertificate) -> Result<Arc<CertifiedKey>, Box<dyn Error>> {

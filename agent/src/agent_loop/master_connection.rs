@@ -515,7 +515,7 @@ impl AgentLoop {
             && let Some(leader) = self.outgoing()
             && let Some(ingress) = &mut self.ingress
         {
-            ingress.set_leader(Some(leader));
+            ingress.set_leader(Some((leader, self.contact.clone())));
         }
     }
 

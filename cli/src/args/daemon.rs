@@ -70,7 +70,7 @@ pub struct DevArgs {
     /// Address at which apps are served over HTTPS. [default: 127.0.0.1:7443, or a free port]
     #[arg(long, value_name = "IP:PORT")]
     pub ingress_https: Option<SocketAddr>,
-    /// Log each request to an app in agent-1/ingress/access.log in the data directory.
+    /// Also write the record of each request to agent-1/ingress/access.log in the data directory, as JSON.
     #[arg(long)]
     pub ingress_access_log: bool,
     #[command(flatten)]
@@ -331,7 +331,7 @@ pub struct AgentArgs {
     /// Address of the load balancer for HTTPS; implies --ingress. [default: 0.0.0.0:443]
     #[arg(long, value_name = "IP:PORT", conflicts_with = "count")]
     pub ingress_https: Option<SocketAddr>,
-    /// Log each request to the load balancer in ingress/access.log in the data directory; implies --ingress.
+    /// Also write the record of each request to ingress/access.log in the data directory, as JSON; implies --ingress.
     #[arg(long, conflicts_with = "count")]
     pub ingress_access_log: bool,
     #[command(flatten)]

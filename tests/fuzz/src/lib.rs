@@ -17,6 +17,7 @@ mod memory;
 mod messages;
 mod pages;
 mod raft_messages;
+mod request_spools;
 mod rest;
 mod route_rules;
 mod slurm_commands;
@@ -61,6 +62,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "volume", run: archive::restore, examples: archive::volume_examples },
     FuzzTarget { name: "pages", run: pages::receive, examples: pages::examples },
     FuzzTarget { name: "log-batch", run: log_batches::decode, examples: log_batches::examples },
+    FuzzTarget { name: "request-spool", run: request_spools::read, examples: request_spools::examples },
     FuzzTarget { name: "log", run: stored::log, examples: stored::log_examples },
     FuzzTarget { name: "snapshot", run: stored::snapshot, examples: stored::snapshot_examples },
     FuzzTarget { name: "backup", run: stored::backup, examples: stored::backup_examples },

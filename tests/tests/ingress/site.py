@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qs, unquote_to_bytes, urlsplit
 
 # Only one of the proxies adds these.
-OWN_HEADERS = {"x-real-ip", "x-forwarded-port", "x-forwarded-prefix", "via"}
+OWN_HEADERS = {"x-real-ip", "x-forwarded-port", "x-forwarded-prefix", "x-request-id", "via"}
 TEXT = ("Content-Type", "text/plain")
 FILE = b"0123456789" * 100_000
 # The status, the headers and the body of each fixed response.

@@ -117,7 +117,9 @@ const VISITS: &[(&str, &[&str], u16)] = &[
 ];
 
 /// Headers that describe the proxy, its port or one connection. Those that the app has seen begin with `>`.
-const OWN_HEADERS: [&str; 7] = [
+const OWN_HEADERS: [&str; 9] = [
+    "x-request-id",
+    "> x-request-id",
     "date",
     "connection",
     "content-length",

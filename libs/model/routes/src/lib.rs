@@ -1,5 +1,5 @@
 //! What masters, agents and an ingress exchange: the routing table, the rules by which a request finds its route, and the
-//! reports of an ingress. Pure.
+//! reports and records of an ingress. Pure.
 //!
 //! An ingress outlives an upgrade of its agent, so a missing key reads as its default and an unknown one is ignored.
 
@@ -10,6 +10,7 @@ pub mod htpasswd;
 mod matching;
 pub mod paths;
 mod reports;
+pub mod requests;
 mod rules;
 mod table;
 
@@ -20,6 +21,6 @@ pub use reports::{
 };
 pub use rules::{AuthUrl, BasicAuth, ForwardAuth, PageKind, RateLimit, RouteRules, parse_network};
 pub use table::{
-    BackendProtocol, HttpRoute, LEADERLESS_HEADER, PathMatch, PemCertificate, PortRoute, PortTransport,
-    READINESS_PATH, RoutingTable, WeightedBackend,
+    BackendProtocol, BackendTask, HttpRoute, LEADERLESS_HEADER, PathMatch, PemCertificate, PortRoute,
+    PortTransport, READINESS_PATH, RoutingTable, WeightedBackend,
 };

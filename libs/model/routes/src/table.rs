@@ -14,7 +14,7 @@ use crate::rules::{RouteRules, is_default};
 
 /// Where an ingress says whether balancers are to send visitors to it.
 pub const READINESS_PATH: &str = "/.well-known/gantry-ready";
-/// A header in that answer while its agent has no leader.
+/// A header in that answer, unless the ingress has just heard from the leader.
 pub const LEADERLESS_HEADER: &str = "gantry-leaderless";
 
 /// Everything that an ingress serves. Whoever builds it has decided who owns each host and port.
@@ -40,12 +40,9 @@ pub struct RoutingTable {
     /// The machines whose ingresses serve on, but tell balancers that they are not ready. An ingress gets only its own.
     #[serde(skip_serializing_if = "is_default")]
     pub withdrawn: Vec<IpAddr>,
-    /// Where some ingresses are reached from outside the private network. An ingress gets none: they are for its agent.
+    /// Where an ingress that is behind asks whether others are.
     #[serde(skip_serializing_if = "is_default")]
     pub doors: Vec<SocketAddr>,
-    /// Set by the agent while it has no leader, so that the table may be outdated.
-    #[serde(skip_serializing_if = "is_default")]
-    pub is_leaderless: bool,
 }
 
 impl RoutingTable {
@@ -71,7 +68,7 @@ impl RoutingTable {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HttpRoute {
-    /// The id of the app or pod, for metrics and access logs.
+    /// The id of the app or pod, for metrics and the records of requests.
     pub app: String,
     /// Host names without a port, in the forms of [`crate::HostMap`].
     pub hosts: Vec<String>,
@@ -100,6 +97,9 @@ pub struct HttpRoute {
     pub protocol: BackendProtocol,
     /// The tasks that are ready. Without any, requests get 503.
     pub backends: Vec<WeightedBackend>,
+    /// Which task each of these is.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tasks: BTreeMap<SocketAddr, BackendTask>,
     /// The tasks that the masters have not given up, unless these are just the backends. Connections to them outlast an outage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alive: Option<Vec<SocketAddr>>,
@@ -159,6 +159,16 @@ pub struct WeightedBackend {
     pub address: SocketAddr,
     /// Its share of the requests, relative to the other backends. With 0 it keeps only its sticky clients.
     pub weight: u16,
+}
+
+/// What the record of a request says about its backend.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackendTask {
+    /// The id of the task.
+    pub id: String,
+    /// The version of the change that has brought its definition.
+    pub version: String,
 }
 
 /// A port of the ingress whose connections or datagrams go to an app.
