@@ -244,6 +244,8 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
             Ok(TransferBody::default())
         }
         AgentCall::SearchLogs => context.archiver?.search(body).await,
+        AgentCall::SearchRequests => context.archiver?.search_requests(body).await,
+        AgentCall::CountRequests => context.archiver?.count_requests(body).await,
         AgentCall::ShipLogs(is_on) => context.archiver?.ship(is_on, body).await,
         AgentCall::MeasureVolumes => transfer_calls::measure(context.disk, body).await,
         AgentCall::ProbeNetwork(machines) => {

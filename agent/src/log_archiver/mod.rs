@@ -1,4 +1,4 @@
-//! Copies the output of tasks into the [archive](log_archive), and searches and ships that.
+//! Copies the output of tasks and the records of requests into the [archive](log_archive), and searches and ships that.
 //!
 //! Tasks write to their own logs, in Docker or in the sandbox, and never wait for anything here.
 //!
@@ -7,10 +7,12 @@
 //! settings that the leader repeats to agents (`leader/log_shipping.rs`).
 
 mod follower;
+mod requests;
 mod shared;
 mod shipper;
 
 use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,13 +24,13 @@ use spec::app::App;
 use spec::task::template::ContainerRole;
 use spec::wire::LogFile;
 use system::clock;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 use transfer::{TransferBody, TransferError, TransferResult};
 
 use self::follower::{Follower, Stage};
 use self::shared::SharedArchive;
-use crate::options::AgentOptions;
+use crate::options::{AgentOptions, IngressChoice};
 use crate::sandbox::Sandboxes;
 use crate::task::Runtime;
 
@@ -46,7 +48,9 @@ pub(crate) struct LogArchiver {
     followers: Mutex<HashMap<TaskId, [Arc<Follower>; 2]>>,
     searches: Arc<Semaphore>,
     shipping: watch::Sender<Option<Vec<u8>>>,
-    _loops: [AbortOnDropHandle<()>; 2],
+    /// Where the ingress leaves its records.
+    ingress_dir: PathBuf,
+    _loops: Vec<AbortOnDropHandle<()>>,
 }
 
 impl LogArchiver {
@@ -59,10 +63,17 @@ impl LogArchiver {
     ) -> Self {
         let archive = Arc::new(SharedArchive::new(options, host, recovered));
         let (shipping, settings) = watch::channel(None);
-        let loops = [
+        let mut loops = vec![
             system::tasks::spawn(archive.clone().trim_periodically()),
             system::tasks::spawn(shipper::run(archive.clone(), settings)),
         ];
+        let ingress_dir = crate::ingress_supervisor::dir(&options.data_dir);
+        if matches!(options.ingress, IngressChoice::Process(_) | IngressChoice::Embedded(_)) {
+            loops.push(system::tasks::spawn(requests::collect_periodically(
+                archive.clone(),
+                ingress_dir.clone(),
+            )));
+        }
         let searches = Semaphore::new(SEARCHES_MAX).into();
         Self {
             archive,
@@ -70,7 +81,8 @@ impl LogArchiver {
             followers: Mutex::default(),
             searches,
             shipping,
-            _loops: loops.map(AbortOnDropHandle::new),
+            ingress_dir,
+            _loops: loops.into_iter().map(AbortOnDropHandle::new).collect(),
         }
     }
 
@@ -135,11 +147,15 @@ impl LogArchiver {
         self.archive.problem()
     }
 
+    fn admit_search(&self) -> Result<OwnedSemaphorePermit, TransferError> {
+        let busy = |_| TransferError::Unavailable(format!("it runs {SEARCHES_MAX} searches already"));
+        self.searches.clone().try_acquire_owned().map_err(busy)
+    }
+
     /// Answers [`transfer::AgentCall::SearchLogs`].
     pub(crate) async fn search(&self, body: TransferBody) -> TransferResult {
         let query: LogQuery = body.into_json(CALL_BYTES_MAX).await?;
-        let busy = |_| TransferError::Unavailable(format!("it runs {SEARCHES_MAX} searches already"));
-        let permit = self.searches.clone().try_acquire_owned().map_err(busy)?;
+        let permit = self.admit_search()?;
         let mut followers: Vec<_> = self.followers().values().flatten().cloned().collect();
         followers.retain(|follower| query.selects(&follower.source));
         let results = join_all(followers.iter().map(|follower| follower.catch_up(SEARCH_WAIT))).await;
@@ -150,7 +166,7 @@ impl LogArchiver {
                 let (source, Err(cause)) = (&follower.source, result) else { continue };
                 let times = archive.cursor(source).time.max(nanos(source.version))..nanos(clock::now());
                 let cause = format!("its {} is not archived: {cause}", source.file.name());
-                search.add_gap("unread", &source.task.to_string(), times, &cause);
+                search.add_gap("unread", &format!("lines of {}", source.task), times, &cause);
             }
             Ok(search)
         });

@@ -4,7 +4,7 @@ use log_archive::{Batch, LogCursor, LogSource};
 
 pub(crate) fn decode(mut input: &[u8]) {
     log_archive::otlp::rejected_records(input);
-    while let Some(batch) = Batch::decode(&mut input) {
+    while let Some(batch) = Batch::<LogSource>::decode(&mut input) {
         assert_eq!(Batch::decode(&mut &batch.encode()[..]), Some(batch));
     }
 }

@@ -1,19 +1,18 @@
 //! The segments of all apps and jobs: appending, recovery, retention and the progress of shipping.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::mem;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::{fs, mem};
 
 use base::ids::TaskId;
-use serde::{Deserialize, Serialize};
-use system::files;
 
-use crate::segment::{SEAL_BYTES, Segment};
-use crate::{Batch, LogCursor, LogQuery, LogSource, Search, nanos, otlp};
+use crate::owner_log::{Loss, OwnerLog, OwnerState};
+use crate::requests::RequestLogs;
+use crate::{Batch, LineFinder, LogCursor, LogQuery, LogSource, Search, nanos, otlp};
 
-const STATE: &str = "state.json";
+/// The directory of the requests, among those of apps and jobs.
+const REQUESTS_DIR: &str = "requests";
 /// The age at which a segment is sealed, so that the lines of a quiet app expire too.
 const SEAL_NANOS: u64 = 3_600_000_000_000;
 /// The size from which a request takes no more batches. Receivers commonly refuse more than 4 MiB.
@@ -25,37 +24,12 @@ pub struct Archive {
     root: PathBuf,
     /// By the path of the app or job.
     logs: BTreeMap<String, OwnerLog>,
+    /// The records of the requests that this machine's ingress has served.
+    pub requests: RequestLogs,
     /// The owner that was shipped last. The others come first next time.
     last_shipped: String,
     /// The time of the newest line that was deleted or damaged before it was shipped.
     unshipped_loss: u64,
-}
-
-#[derive(Debug)]
-struct OwnerLog {
-    dir: Arc<Path>,
-    segments: VecDeque<Segment>,
-    state: OwnerState,
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct OwnerState {
-    path: String,
-    next_segment: u64,
-    /// Of standard output and standard error.
-    cursors: BTreeMap<TaskId, [LogCursor; 2]>,
-    /// The times between which lines are missing.
-    losses: BTreeMap<Loss, (u64, u64)>,
-    /// The segment and the offset at which shipping continues.
-    shipped: (u64, u64),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-enum Loss {
-    Expired,
-    Trimmed,
-    Unread,
 }
 
 /// The next lines for the receiver.
@@ -72,99 +46,52 @@ pub struct Shipment {
     ends: BTreeMap<String, (u64, u64)>,
 }
 
-impl OwnerLog {
-    fn load(dir: Arc<Path>) -> io::Result<Self> {
-        let saved = fs::read(dir.join(STATE)).unwrap_or_default();
-        let mut state: OwnerState = serde_json::from_slice(&saved).unwrap_or_default();
-        // The state is not synced. Without it, the batches have the path and the cursors.
-        let replays_all = state.path.is_empty();
-        let mut segments = VecDeque::<Segment>::new();
-        for mut segment in Segment::list(&dir)? {
-            if segments.back().is_some_and(|sealed| sealed.number == segment.number) {
-                segment.remove()?;
-                continue;
-            }
-            if replays_all || !segment.is_sealed {
-                let bytes =
-                    if segment.is_sealed { segment.read(0).unwrap_or_default() } else { segment.read(0)? };
-                let mut rest = &bytes[..];
-                while let Some(batch) = Batch::decode(&mut rest) {
-                    segment.cover(&batch);
-                    state.advance(&batch);
-                }
-                if !segment.is_sealed {
-                    segment.bytes -= rest.len() as u64;
-                    state.shipped = state.shipped.min((segment.number, segment.bytes));
-                }
-            }
-            state.next_segment = state.next_segment.max(segment.number + 1);
-            segments.push_back(segment);
-        }
-        Ok(Self { dir, segments, state })
+/// Logs that compete with others for room as one, in the order in which they give way.
+struct Share<'a> {
+    logs: &'a mut [OwnerLog],
+    is_shipped: bool,
+}
+
+impl Share<'_> {
+    fn bytes(&self) -> u64 {
+        self.logs.iter().map(OwnerLog::bytes).sum()
     }
 
-    fn save(&self) -> io::Result<()> {
-        files::make_dir(&self.dir, files::PRIVATE)?;
-        files::write_atomic(&self.dir.join(STATE), &serde_json::to_vec(&self.state)?, false)
-    }
-
-    fn seal_if(&mut self, is_due: impl Fn(&Segment) -> bool) -> io::Result<()> {
-        if self.segments.back().is_some_and(|last| !last.is_sealed && is_due(last)) {
-            self.save()?;
-            self.segments.back_mut().map_or(Ok(()), Segment::seal)?;
+    fn expire(&mut self, oldest: u64, unshipped_loss: &mut u64) -> io::Result<()> {
+        let unshipped_loss = if self.is_shipped { unshipped_loss } else { &mut 0 };
+        for log in &mut *self.logs {
+            while log.segments.front().is_some_and(|segment| segment.last < oldest) {
+                log.delete_oldest(Loss::Expired, unshipped_loss)?;
+            }
         }
         Ok(())
     }
 
-    fn bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.bytes).sum()
-    }
-
-    /// Deletes the oldest segment, and returns its size.
-    fn delete_oldest(&mut self, loss: Loss, unshipped_loss: &mut u64) -> io::Result<u64> {
-        let Some(segment) = self.segments.pop_front() else { return Ok(0) };
-        self.state.lose(loss, segment.first, segment.last);
-        if self.state.shipped < (segment.number, if segment.is_sealed { u64::MAX } else { segment.bytes }) {
-            *unshipped_loss = segment.last.max(*unshipped_loss);
+    /// Deletes one segment, and returns its size.
+    fn shrink(&mut self, unshipped_loss: &mut u64) -> io::Result<u64> {
+        let unshipped_loss = if self.is_shipped { unshipped_loss } else { &mut 0 };
+        match self.logs.iter_mut().find(|log| !log.segments.is_empty()) {
+            Some(log) => log.delete_oldest(Loss::Trimmed, unshipped_loss),
+            None => Ok(0),
         }
-        // The gap is recorded first, unless the disk has no room for that.
-        let saved = self.save();
-        segment.remove()?;
-        saved.or_else(|_| self.save()).map(|()| segment.bytes)
-    }
-}
-
-impl OwnerState {
-    fn advance(&mut self, Batch { source, cursor, .. }: &Batch) {
-        self.path = source.task.instance.owner.path();
-        self.cursors.entry(source.task.clone()).or_default()[source.file as usize] = *cursor;
-    }
-
-    fn lose(&mut self, loss: Loss, first: u64, last: u64) {
-        let known = self.losses.entry(loss).or_insert((first, last));
-        *known = (known.0.min(first), known.1.max(last));
     }
 }
 
 impl Archive {
     /// Opens or creates an archive. It keeps the cursors of the tasks that still exist.
     pub fn open(root: &Path, exists: impl Fn(&TaskId) -> bool) -> io::Result<Self> {
-        files::make_dir(root, files::PRIVATE)?;
         let mut logs = BTreeMap::new();
-        for entry in fs::read_dir(root)?.flatten().filter(|entry| entry.path().is_dir()) {
-            let mut log = OwnerLog::load(entry.path().into())?;
+        for mut log in OwnerLog::load_all::<LogSource>(root)? {
             log.state.cursors.retain(|task, _| exists(task));
-            logs.extend((!log.state.path.is_empty()).then(|| (log.state.path.clone(), log)));
+            logs.insert(log.state.path.clone(), log);
         }
-        Ok(Self { root: root.to_owned(), logs, last_shipped: String::new(), unshipped_loss: 0 })
+        let requests = RequestLogs::open(root.join(REQUESTS_DIR))?;
+        Ok(Self { root: root.to_owned(), logs, requests, last_shipped: String::new(), unshipped_loss: 0 })
     }
 
     fn log_of(&mut self, task: &TaskId) -> &mut OwnerLog {
-        self.logs.entry(task.instance.owner.path()).or_insert_with_key(|path| OwnerLog {
-            // A path may be longer than a file name.
-            dir: self.root.join(&blake3::hash(path.as_bytes()).to_hex()[..32]).into(),
-            segments: VecDeque::new(),
-            state: OwnerState { path: path.clone(), ..OwnerState::default() },
+        self.logs.entry(task.instance.owner.path()).or_insert_with_key(|path| {
+            OwnerLog::new(&self.root, path, OwnerState { path: path.clone(), ..OwnerState::default() })
         })
     }
 
@@ -176,19 +103,7 @@ impl Archive {
 
     /// Appends a batch, and moves its cursor. After an error neither has happened.
     pub fn append(&mut self, batch: &Batch) -> io::Result<()> {
-        let log = self.log_of(&batch.source.task);
-        log.seal_if(|open| open.bytes >= SEAL_BYTES)?;
-        if let Some(open) = log.segments.back_mut().filter(|last| !last.is_sealed) {
-            open.append(batch)?;
-        } else {
-            files::make_dir(&log.dir, files::PRIVATE)?;
-            let mut open = Segment::new(log.dir.clone(), log.state.next_segment);
-            open.append(batch)?;
-            log.segments.push_back(open);
-            log.state.next_segment += 1;
-        }
-        log.state.advance(batch);
-        Ok(())
+        self.log_of(&batch.source.task).append(batch)
     }
 
     /// Records that the rest of an output will never be archived.
@@ -206,48 +121,43 @@ impl Archive {
 
     /// Returns the size of all segments.
     pub fn bytes(&self) -> u64 {
-        self.logs.values().map(OwnerLog::bytes).sum()
+        self.logs.values().chain(self.requests.logs.values().flatten()).map(OwnerLog::bytes).sum()
     }
 
-    /// Deletes what is older than `retention`, and then the oldest lines of whichever app is largest, down to `bytes_max`.
+    /// Deletes what is older than `retention`, and then the oldest of whichever is largest, down to `bytes_max`: the output of an app,
+    /// or its requests. Of these, errors and slow ones go last.
     pub fn trim(&mut self, now: u64, retention: u64, bytes_max: u64) -> io::Result<()> {
         let oldest = now.saturating_sub(retention);
-        for log in self.logs.values_mut() {
-            while log.segments.front().is_some_and(|segment| segment.last < oldest) {
-                log.delete_oldest(Loss::Expired, &mut self.unshipped_loss)?;
-            }
+        let of_output =
+            self.logs.values_mut().map(|log| Share { logs: std::slice::from_mut(log), is_shipped: true });
+        let of_requests = self.requests.logs.values_mut().map(|logs| Share { logs, is_shipped: false });
+        let mut shares = Vec::from_iter(of_output.chain(of_requests));
+        for share in &mut shares {
+            share.expire(oldest, &mut self.unshipped_loss)?;
         }
-        let mut sizes: Vec<_> = self.logs.values_mut().map(|log| (log.bytes(), log)).collect();
+        let mut sizes = Vec::from_iter(shares.into_iter().map(|share| (share.bytes(), share)));
         while sizes.iter().map(|(bytes, _)| bytes).sum::<u64>() > bytes_max
-            && let Some((bytes, log)) = sizes.iter_mut().max_by_key(|(bytes, _)| *bytes)
+            && let Some((bytes, share)) = sizes.iter_mut().max_by_key(|(bytes, _)| *bytes)
         {
-            *bytes -= log.delete_oldest(Loss::Trimmed, &mut self.unshipped_loss)?;
+            *bytes -= share.shrink(&mut self.unshipped_loss)?;
         }
-        self.logs.retain(|_, OwnerLog { dir, segments, state }| {
-            state.losses.retain(|loss, (_, last)| *loss == Loss::Expired || *last >= oldest);
-            let has_gaps = state.losses.keys().any(|loss| *loss != Loss::Expired);
-            let is_needed = has_gaps || !segments.is_empty() || !state.cursors.is_empty();
-            is_needed || fs::remove_dir_all(dir).is_err_and(|error| error.kind() != ErrorKind::NotFound)
-        });
+
+        self.logs.retain(|_, log| log.tidy(oldest));
+        self.requests.logs.retain(|_, logs| logs.each_mut().map(|log| log.tidy(oldest)).contains(&true));
         let sealed_before = now.saturating_sub(SEAL_NANOS);
-        self.logs.values_mut().try_for_each(|log| log.seal_if(|open| open.first < sealed_before))
+        let mut all = self.logs.values_mut().chain(self.requests.logs.values_mut().flatten());
+        all.try_for_each(|log| log.seal_if(|open| open.first < sealed_before))
     }
 
     /// Prepares a search of what is archived now. It runs without the archive.
-    pub fn search(&self, query: &LogQuery, host: &str) -> io::Result<Search> {
-        let mut search = Search::new(query.clone(), host)?;
+    pub fn search(&self, query: &LogQuery, host: &str) -> io::Result<Search<LineFinder>> {
+        let mut search = Search::new(LineFinder::new(query.clone())?, host);
         for (path, log) in self.logs.iter().filter(|(path, _)| query.covers(path)) {
-            for (loss, times) in &log.state.losses {
-                let (kind, cause) = match loss {
-                    // Without a beginning, the search is for what is kept.
-                    Loss::Expired if query.since == 0 => continue,
-                    Loss::Expired => ("deleted", "they were older than the agent's --log-retention"),
-                    Loss::Trimmed => ("deleted", "the archive was full (--log-archive-size), or its disk"),
-                    Loss::Unread => ("unread", "a task was removed whose log could not be archived"),
-                };
-                search.add_gap(kind, path, times.0..times.1, cause);
+            let subject = format!("lines of {path}");
+            for (kind, times, cause) in log.losses(query.since) {
+                search.add_gap(kind, &subject, times, cause);
             }
-            log.segments.iter().for_each(|segment| search.add_segment(path, segment));
+            log.segments.iter().for_each(|segment| search.add_segment(&subject, segment));
         }
         Ok(search)
     }
@@ -275,7 +185,7 @@ impl Archive {
                 };
                 let mut rest = &bytes[..];
                 while !shipment.is_full && !rest.is_empty() {
-                    match Batch::decode(&mut rest) {
+                    match Batch::<LogSource>::decode(&mut rest) {
                         Some(batch) => {
                             shipment.lines += otlp::encode(&batch, since, host, &mut shipment.request)
                         }

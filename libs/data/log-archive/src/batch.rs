@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use base::ids::TaskId;
 use base::time::Timestamp;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use spec::wire::LogFile;
 
@@ -37,10 +38,10 @@ pub struct LogCursor {
 
 /// The unit that is appended. Its fields are stored by position, so changing them takes a new file extension.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Batch {
-    pub(crate) source: LogSource,
+pub struct Batch<S = LogSource> {
+    pub(crate) source: S,
     pub(crate) cursor: LogCursor,
-    /// The times between which rotation has dropped output.
+    /// The times between which lines were dropped before the agent got them.
     pub(crate) gaps: Vec<(u64, u64)>,
     /// For each line, the time since the one before it, and its length.
     lines: Vec<(u64, u32)>,
@@ -48,9 +49,9 @@ pub struct Batch {
     pub(crate) text: Vec<u8>,
 }
 
-impl Batch {
+impl<S: Serialize + DeserializeOwned> Batch<S> {
     /// Creates a batch without lines.
-    pub fn new(source: LogSource, cursor: LogCursor) -> Self {
+    pub fn new(source: S, cursor: LogCursor) -> Self {
         Self { source, cursor, gaps: Vec::new(), lines: Vec::new(), text: Vec::new() }
     }
 

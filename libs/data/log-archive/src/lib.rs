@@ -1,4 +1,4 @@
-//! The archive of task output on an agent. All calls block, and times are nanoseconds since the Unix epoch.
+//! The archive of task output and of requests on an agent. All calls block, and times are nanoseconds since the Unix epoch.
 //!
 //! Each app or job has a directory of numbered segments:
 //!
@@ -6,6 +6,7 @@
 //! HASH/7-FIRST-LAST.zst   a sealed segment, with the times of its oldest and newest line
 //! HASH/8.open             the segment that is appended to: checksummed batches of lines
 //! HASH/state.json         the cursors as of the last seal, what was deleted, and what was shipped
+//! requests/HASH/          the same for the records of an app's requests
 //! ```
 //!
 //! A [`Batch`] carries the position in the task's own log at which reading continues, so a crash neither loses nor repeats a
@@ -14,14 +15,19 @@
 mod archive;
 mod batch;
 mod line_splitter;
+mod lines;
 pub mod otlp;
+mod owner_log;
+mod requests;
 mod search;
 mod segment;
 
 pub use archive::{Archive, Shipment};
 pub use batch::{Batch, LogCursor, LogSource};
 pub use line_splitter::LineSplitter;
-pub use search::{LogQuery, Search};
+pub use lines::{LineFinder, LogQuery};
+pub use requests::{RequestCounts, RequestFinder, RequestLogs, RequestQuery};
+pub use search::Search;
 
 use base::time::Timestamp;
 use spec::streams::log_time::NANOS_PER_MILLI;

@@ -6,146 +6,147 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use api::LogEntry;
-use base::ids::{GroupId, RunId, TaskId};
 use base::time::Timestamp;
-use regex::bytes::{Regex, RegexBuilder};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use spec::streams::log_time::NANOS_PER_MILLI;
-use spec::wire::LogFile;
 
-use crate::batch::without_break;
+use crate::Batch;
 use crate::segment::Segment;
-use crate::{Batch, LogSource};
 
-const PATTERN_BYTES_MAX: usize = 1024;
-const COMPILED_BYTES_MAX: usize = 4 << 20;
 /// A search writes an empty line this often. So its reader knows that it runs, and it ends when the reader has left.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// Which lines are wanted.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct LogQuery {
-    /// The apps and jobs at or below these paths.
-    pub paths: Vec<GroupId>,
-    /// Only this task.
-    pub task: Option<TaskId>,
-    /// Only this run.
-    pub run: Option<RunId>,
-    /// This container instead of the main one.
-    pub container: Option<String>,
-    /// Only this output.
-    pub file: Option<LogFile>,
-    /// The earliest time.
-    pub since: u64,
-    /// The first time that is too late.
-    pub until: Option<u64>,
-    /// A regular expression.
-    pub grep: Option<String>,
+/// The times that are searched.
+#[derive(Clone, Copy, Debug)]
+pub struct Window {
+    pub(crate) since: u64,
+    pub(crate) until: Option<u64>,
     /// Only this many of the last lines, the newest first.
-    pub tail: Option<u32>,
+    pub(crate) tail: Option<u32>,
 }
 
-impl LogQuery {
-    /// Compiles `grep`.
-    pub fn pattern(&self) -> io::Result<Option<Regex>> {
-        let compile = |pattern: &str| match pattern.len() {
-            0..=PATTERN_BYTES_MAX => {
-                RegexBuilder::new(pattern).size_limit(COMPILED_BYTES_MAX).build().map_err(io::Error::other)
-            }
-            _ => Err(io::Error::other(format!("the pattern has more than {PATTERN_BYTES_MAX} bytes"))),
-        };
-        self.grep.as_deref().map(compile).transpose()
-    }
-
-    pub(crate) fn covers(&self, path: &str) -> bool {
-        self.paths.iter().any(|wanted| wanted.contains(path))
-    }
-
-    /// Whether the lines of this output are wanted.
-    pub fn selects(&self, source: &LogSource) -> bool {
-        self.covers(&source.task.instance.owner.path())
-            && self.task.as_ref().is_none_or(|task| *task == source.task.of_container(0))
-            && self.run.as_ref().is_none_or(|run| source.task.run() == Some(run))
-            && self.container.as_ref().map_or(source.is_main, |name| *name == source.container)
-            && self.file.is_none_or(|file| file == source.file)
-    }
-
+impl Window {
     fn overlaps(&self, first: u64, last: u64) -> bool {
         last >= self.since && self.until.is_none_or(|until| first < until)
     }
 }
 
+/// What a search is for: the output of tasks, or requests.
+pub trait Finder {
+    /// Where the lines of a batch come from.
+    type Source: Serialize + DeserializeOwned;
+    /// What is written for a line.
+    type Entry: Serialize;
+
+    /// Returns the times that are searched.
+    fn window(&self) -> Window;
+    /// Whether a batch may have lines that are wanted.
+    fn selects(&self, batch: &Batch<Self::Source>) -> bool;
+    /// Whether a line of such a batch is.
+    fn matches(&self, line: &[u8]) -> bool;
+    /// Returns the kind, the subject and the cause of the gaps in a batch.
+    fn gap_in(source: &Self::Source) -> (&'static str, String, String);
+    /// Describes a line that was found on the machine `host`.
+    fn entry(time: u64, host: &str, source: &Self::Source, line: &[u8]) -> Self::Entry;
+}
+
 /// A search that is ready to run.
-#[derive(Debug)]
-pub struct Search {
-    query: LogQuery,
-    pattern: Option<Regex>,
+pub struct Search<F: Finder> {
+    finder: F,
+    window: Window,
     host: String,
     /// By the time of their next entry, and then by the order in which they were added.
-    queue: BTreeMap<(u64, usize), Pending>,
+    queue: BTreeMap<(u64, usize), Pending<F::Source>>,
     added: usize,
 }
 
-#[derive(Debug)]
-enum Pending {
+enum Pending<S> {
     Gap(Box<LogEntry>),
-    /// With the path of its owner.
+    /// With what its lines are.
     Segment(String, Segment),
     /// The time, batch and place of each matching line of a segment, the next one last.
-    Lines(Vec<Batch>, Vec<(u64, usize, Range<usize>)>),
+    Lines(Vec<Batch<S>>, Vec<(u64, usize, Range<usize>)>),
 }
 
-impl Search {
-    pub(crate) fn new(query: LogQuery, host: &str) -> io::Result<Self> {
-        Ok(Self { pattern: query.pattern()?, query, host: host.to_owned(), queue: BTreeMap::new(), added: 0 })
+/// One result of a search.
+pub(crate) enum Found<'a, S> {
+    Gap(&'a LogEntry),
+    Line {
+        time: u64,
+        source: &'a S,
+        line: &'a [u8],
+    },
+    /// The search goes on.
+    Heartbeat,
+}
+
+impl<F: Finder> Search<F> {
+    pub(crate) fn new(finder: F, host: &str) -> Self {
+        Self { window: finder.window(), finder, host: host.to_owned(), queue: BTreeMap::new(), added: 0 }
     }
 
-    /// Reports that lines of `subject` are missing between two times, if these are searched.
+    /// Reports that something is missing between two times, if these are searched. `subject` is such as `lines of /web`.
     pub fn add_gap(&mut self, kind: &'static str, subject: &str, times: Range<u64>, cause: &str) {
-        if self.query.overlaps(times.start, times.end) {
+        if self.window.overlaps(times.start, times.end) {
             let [first, last] =
                 [times.start, times.end].map(|time| Timestamp::from_millis(time / NANOS_PER_MILLI));
-            let text =
-                format!("lines of {subject} on {} may be missing from {first} to {last}: {cause}", self.host);
+            let text = format!("{subject} on {} may be missing from {first} to {last}: {cause}", self.host);
             let time = times.end.saturating_sub(1);
             let gap = LogEntry { time: time_text(time), ..LogEntry::gap(kind, &self.host, text) };
             self.add(time, Pending::Gap(gap.into()));
         }
     }
 
-    pub(crate) fn add_segment(&mut self, path: &str, segment: &Segment) {
-        if self.query.overlaps(segment.first, segment.last) {
-            let time = if self.query.tail.is_some() { segment.last } else { segment.first };
-            self.add(time, Pending::Segment(path.to_owned(), segment.clone()));
+    pub(crate) fn add_segment(&mut self, subject: &str, segment: &Segment) {
+        if self.window.overlaps(segment.first, segment.last) {
+            let time = if self.window.tail.is_some() { segment.last } else { segment.first };
+            self.add(time, Pending::Segment(subject.to_owned(), segment.clone()));
         }
     }
 
-    fn add(&mut self, time: u64, pending: Pending) {
+    fn add(&mut self, time: u64, pending: Pending<F::Source>) {
         self.added += 1;
         self.queue.insert((time, self.added), pending);
     }
 
-    /// Writes one [`LogEntry`] on each line, as JSON.
-    pub fn write(mut self, out: &mut dyn Write) -> io::Result<()> {
-        let mut flushed_at = Instant::now();
-        let mut left = self.query.tail.map_or(u64::MAX, u64::from);
-        let pop = if self.query.tail.is_some() { BTreeMap::pop_last } else { BTreeMap::pop_first };
+    /// Writes one entry on each line, as JSON. A gap is a [`LogEntry`].
+    pub fn write(self, out: &mut dyn Write) -> io::Result<()> {
+        let host = self.host.clone();
+        self.visit(|found| match found {
+            Found::Gap(gap) => write_json(gap, out),
+            Found::Line { time, source, line } => write_json(&F::entry(time, &host, source, line), out),
+            Found::Heartbeat => write_heartbeat(out),
+        })
+    }
+
+    /// Passes on all results in the order of their times.
+    pub(crate) fn visit(
+        mut self,
+        mut take: impl FnMut(Found<'_, F::Source>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut heartbeat_at = Instant::now();
+        let mut left = self.window.tail.map_or(u64::MAX, u64::from);
+        let pop = if self.window.tail.is_some() { BTreeMap::pop_last } else { BTreeMap::pop_first };
         while left > 0
             && let Some(((_, order), mut pending)) = pop(&mut self.queue)
         {
             match &mut pending {
-                Pending::Gap(gap) => write_entry(gap, out)?,
-                Pending::Segment(path, segment) => {
-                    if flushed_at.elapsed() >= HEARTBEAT {
-                        out.write_all(b"\n").and_then(|()| out.flush())?;
-                        flushed_at = Instant::now();
+                Pending::Gap(gap) => take(Found::Gap(gap))?,
+                Pending::Segment(subject, segment) => {
+                    if heartbeat_at.elapsed() >= HEARTBEAT {
+                        take(Found::Heartbeat)?;
+                        heartbeat_at = Instant::now();
                     }
-                    pending = self.scan(path, segment);
+                    pending = self.scan(subject, segment);
                 }
                 Pending::Lines(batches, lines) => {
                     let Some((time, batch, place)) = lines.pop() else { continue };
-                    write_entry(&self.entry(time, &batches[batch].source, &batches[batch].text[place]), out)?;
+                    take(Found::Line {
+                        time,
+                        source: &batches[batch].source,
+                        line: &batches[batch].text[place],
+                    })?;
                     left -= 1;
                 }
             }
@@ -158,14 +159,14 @@ impl Search {
         Ok(())
     }
 
-    fn scan(&mut self, path: &str, segment: &Segment) -> Pending {
-        let times = (segment.first, segment.last);
+    fn scan(&mut self, subject: &str, segment: &Segment) -> Pending<F::Source> {
+        let times = segment.first..segment.last;
         let bytes = segment.read(0).unwrap_or_else(|error| {
             let kind = if error.kind() == ErrorKind::NotFound { "deleted" } else { "damaged" };
             self.add_gap(
                 kind,
-                path,
-                times.0..times.1,
+                subject,
+                times.clone(),
                 &format!("a file of the archive cannot be read: {error}"),
             );
             Vec::new()
@@ -174,55 +175,42 @@ impl Search {
         let mut batches = Vec::new();
         let mut lines = Vec::new();
         while let Some(batch) = Batch::decode(&mut rest) {
-            if !self.query.selects(&batch.source) {
+            if !self.finder.selects(&batch) {
                 continue;
             }
             for gap in &batch.gaps {
-                let cause = format!(
-                    "its {} was rotated or truncated before the agent read it",
-                    batch.source.file.name()
-                );
-                self.add_gap("rotated", &batch.source.task.to_string(), gap.0..gap.1, &cause);
+                let (kind, subject, cause) = F::gap_in(&batch.source);
+                self.add_gap(kind, &subject, gap.0..gap.1, &cause);
             }
             let matches = |(time, place): &(u64, Range<usize>)| {
-                let line = without_break(&batch.text[place.clone()]);
-                self.query.overlaps(*time, *time)
-                    && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(line))
+                self.window.overlaps(*time, *time) && self.finder.matches(&batch.text[place.clone()])
             };
             let before = lines.len();
             lines.extend(batch.lines().filter(matches).map(|(time, place)| (time, batches.len(), place)));
             batches.extend((lines.len() > before).then_some(batch));
         }
         if !rest.is_empty() {
-            self.add_gap("damaged", path, times.0..times.1, "a file of the archive is damaged");
+            self.add_gap("damaged", subject, times, "a file of the archive is damaged");
         }
         lines.sort_by_key(|(time, ..)| *time);
-        if self.query.tail.is_none() {
+        if self.window.tail.is_none() {
             lines.reverse();
         }
         Pending::Lines(batches, lines)
     }
-
-    fn entry(&self, time: u64, source: &LogSource, line: &[u8]) -> LogEntry {
-        LogEntry {
-            time: time_text(time),
-            host: self.host.clone(),
-            task: source.task.of_container(0).to_string(),
-            version: Some(source.version),
-            file: source.file.name().into(),
-            text: String::from_utf8_lossy(line).into_owned(),
-            hex: str::from_utf8(line).is_err().then(|| base::hex::encode(line)),
-            gap: None,
-        }
-    }
 }
 
-fn write_entry(entry: &LogEntry, out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn write_json(entry: &impl Serialize, out: &mut dyn Write) -> io::Result<()> {
     out.write_all(&serde_json::to_vec(entry)?)?;
     out.write_all(b"\n")
 }
 
-fn time_text(time: u64) -> String {
+pub(crate) fn write_heartbeat(out: &mut dyn Write) -> io::Result<()> {
+    out.write_all(b"\n")?;
+    out.flush()
+}
+
+pub(crate) fn time_text(time: u64) -> String {
     let millis = Timestamp::from_millis(time / NANOS_PER_MILLI).to_string();
     format!("{}{:06}Z", millis.trim_end_matches('Z'), time % NANOS_PER_MILLI)
 }

@@ -5,7 +5,10 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use system::files;
 
 use crate::Batch;
@@ -24,11 +27,13 @@ pub(crate) struct Segment {
     /// Its size on disk.
     pub bytes: u64,
     pub is_sealed: bool,
+    /// For requests: no batch has a later position, which is a time.
+    pub position: u64,
 }
 
 impl Segment {
     pub fn new(dir: Arc<Path>, number: u64) -> Self {
-        Self { dir, number, first: u64::MAX, last: 0, bytes: 0, is_sealed: false }
+        Self { dir, number, first: u64::MAX, last: 0, bytes: 0, is_sealed: false, position: 0 }
     }
 
     /// Lists the segments in order. An open one has no times yet, and follows a sealed one with the same number.
@@ -38,7 +43,13 @@ impl Segment {
             let (numbers, extension) = name.split_once('.')?;
             let numbers: Vec<u64> =
                 numbers.split('-').map(|text| text.parse().ok()).collect::<Option<_>>()?;
-            let open = Self { bytes: entry.metadata().ok()?.len(), ..Self::new(dir.clone(), numbers[0]) };
+            let file = entry.metadata().ok()?;
+            let written_at = file.modified().ok()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let open = Self {
+                bytes: file.len(),
+                position: written_at.as_nanos() as u64,
+                ..Self::new(dir.clone(), numbers[0])
+            };
             match (&numbers[1..], extension) {
                 ([], "open") => Some(open),
                 (&[first, last], "zst") => Some(Self { first, last, is_sealed: true, ..open }),
@@ -60,14 +71,15 @@ impl Segment {
     }
 
     /// Extends its times to those of a batch.
-    pub(crate) fn cover(&mut self, batch: &Batch) {
+    pub(crate) fn cover<S: Serialize + DeserializeOwned>(&mut self, batch: &Batch<S>) {
+        self.position = self.position.max(batch.cursor.position);
         for (first, last) in batch.lines().map(|(time, _)| (time, time)).chain(batch.gaps.iter().copied()) {
             self.first = self.first.min(first);
             self.last = self.last.max(last);
         }
     }
 
-    pub fn append(&mut self, batch: &Batch) -> io::Result<()> {
+    pub fn append<S: Serialize + DeserializeOwned>(&mut self, batch: &Batch<S>) -> io::Result<()> {
         let file = files::private_options().write(true).create(true).truncate(false).open(self.path())?;
         let bytes = batch.encode();
         // A crash or a full disk may have left a part of a batch.

@@ -42,7 +42,7 @@ fn below(path: &str) -> LogQuery {
 }
 
 /// Returns the lines, and the kinds of the gaps between them.
-fn texts(search: Search) -> Vec<String> {
+fn texts(search: Search<LineFinder>) -> Vec<String> {
     let mut out = Vec::new();
     search.write(&mut out).unwrap();
     let entries = serde_json::Deserializer::from_slice(&out).into_iter::<LogEntry>().map(Result::unwrap);
@@ -119,12 +119,12 @@ fn after_torn_writes_and_interrupted_seals_each_line_is_there_once() {
 fn a_batch_with_any_changed_byte_is_refused() {
     let original = batch(source("web", 1), 7, "hello\n");
     let bytes = original.encode();
-    assert_eq!(Batch::decode(&mut &bytes[..]), Some(original));
+    assert_eq!(Batch::<LogSource>::decode(&mut &bytes[..]), Some(original));
     let mut rng = fastrand::Rng::with_seed(1);
     for _ in 0..5_000 {
         let mut changed = bytes.clone();
         changed[rng.usize(..bytes.len())] ^= rng.u8(1..);
-        assert_eq!(Batch::decode(&mut &changed[..]), None);
+        assert_eq!(Batch::<LogSource>::decode(&mut &changed[..]), None);
     }
 }
 

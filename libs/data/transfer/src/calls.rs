@@ -58,6 +58,11 @@ pub enum AgentCall {
     ProbeNetwork(Vec<std::net::Ipv4Addr>),
     /// Answers how many milliseconds ago the resolver last gave one of these addresses to a container, as JSON.
     AnswerAge(Vec<std::net::Ipv4Addr>),
+    /// Takes a query of requests as JSON. Answers with the position after which a reader continues, and then with one entry on each
+    /// line. Since version 13.
+    SearchRequests,
+    /// Takes the same, and answers with the counts of each route on one line. Since version 13.
+    CountRequests,
 }
 
 /// What an agent asks of the leader.
