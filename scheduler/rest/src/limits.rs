@@ -170,3 +170,6 @@ pub(crate) const DNS_LIST_READ_SECONDS_MAX: u64 = 10;
 /// Lookups of one client address that wait for their turn in this API. Those whose answer is known need none. More would
 /// wait for longer than clients do. 503 beyond.
 pub(crate) const DNS_LOOKUPS_WAITING_PER_ADDRESS_MAX: usize = 64;
+
+/// The last requests that one search can ask for, which the leader holds to put them in order. A search from a time on has no limit.
+pub(crate) const REQUESTS_TAIL_MAX: u32 = 10_000;

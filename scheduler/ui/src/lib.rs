@@ -26,6 +26,7 @@ mod topics;
 pub use context::{PageContext, ShownOptions, StateFreshness, Viewer};
 pub use pages::backup_list::{BackupCatalog, backup_list};
 pub use pages::log_view::LOG_TASKS_MAX;
+pub use pages::requests::{REQUESTS_SHOWN, request_details, request_list, request_refusal};
 pub use pages::sign_in::SignInPage;
 pub use pages::{agents_with_shown_tasks, render};
 pub use parts::assets::{asset, asset_url};

@@ -30,6 +30,8 @@ pub enum PageRoute {
     EditJob(Option<String>),
     Queue,
     Routes,
+    /// What the load balancer has served.
+    Requests,
     Volumes,
     /// The backups and mirrors.
     Backups,
@@ -73,6 +75,7 @@ impl PageRoute {
             ["edit-job", id] => Self::EditJob(Some(text(id))),
             ["queue"] => Self::Queue,
             ["routes"] => Self::Routes,
+            ["requests"] => Self::Requests,
             ["backups"] => Self::Backups,
             ["volumes"] => Self::Volumes,
             ["secrets"] => Self::Secrets,

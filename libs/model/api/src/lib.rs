@@ -56,6 +56,7 @@ mod pods;
 mod projects;
 mod queue;
 mod releases;
+mod requests;
 mod shares;
 mod states;
 mod status;
@@ -87,6 +88,7 @@ pub use pods::*;
 pub use projects::*;
 pub use queue::*;
 pub use releases::*;
+pub use requests::*;
 pub use shares::*;
 pub use states::*;
 pub use status::*;
@@ -96,3 +98,6 @@ pub use volumes::*;
 
 /// One of a few fixed words, such as `TASK_RUNNING`. Later releases may add others.
 pub type Keyword = std::borrow::Cow<'static, str>;
+
+/// The `User-Agent` of Gantry's own client. Unlike others that read tasks or events, it sends no traffic to tasks.
+pub const OWN_CLIENT: &str = "clusterctl";

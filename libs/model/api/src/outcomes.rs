@@ -42,6 +42,9 @@ described_objects! {
         pub cause: String,
         /// Only in the last answer: the end of the failed task's output.
         pub last_lines: Vec<String>,
+        /// Only in the last answer: some of the requests that the new tasks have failed.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub requests: Vec<crate::RequestEntry>,
     }
 
     /// How far one app of a change is.

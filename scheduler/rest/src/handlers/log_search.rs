@@ -1,103 +1,98 @@
 //! `GET /v1/log-search`: has agents search their archives, and merges the answers by time. Masters forget where tasks ran, so all
 //! agents are asked.
 
-use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::io;
-use std::time::Duration;
-
 use api::LogEntry;
 use base::ids::{AgentId, GroupId};
-use bytes::Bytes;
-use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{StreamExt, stream};
 use log_archive::{LogQuery, nanos};
 use master::context::MasterContext;
 use spec::wire::LogFile;
 use state::{Presence, State};
 use system::clock;
-use tokio::time::timeout;
-use transfer::{AgentCall, TransferBody};
+use transfer::AgentCall;
 use views::request::query_params::QueryParams;
 
+use super::archive_answers::{self, AgentLines, Answer, CALLS_MAX, Merge};
 use super::{logs, rights};
 use crate::context::ApiContext;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::response;
-
-/// Agents that are connecting at once. Only those with matches keep their connection.
-const CALLS_MAX: usize = 64;
-/// An agent that searches sends something every second, once it has archived the latest lines.
-const SILENCE_MAX: Duration = Duration::from_secs(25);
-const ENTRIES_PER_CHUNK: usize = 64;
 
 pub(crate) async fn search(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let query = parse(&request.query)?;
-    // The app may be gone, so only its path says whose lines these are.
-    let group = api.cluster.token_group();
-    if let Some(other) = query.paths.iter().find(|path| !group.contains(path.as_str())) {
-        return Err(ApiError::forbidden(format!(
-            "The access token is for the group {group}, and this is about {other}"
-        )));
-    }
+    check_paths(api, &query.paths)?;
     let cluster = api.cluster.unrestricted();
-    let state = cluster.state();
-    let only = query.task.as_ref().and_then(|task| logs::agent_of(&state, task, None).ok());
-    let mut merge = Merge { tail: query.tail, next: BTreeMap::new() };
-    let mut calls = Vec::new();
-    for (number, agent) in state.agents.values().enumerate() {
-        let host = agent.info.hostname.to_string();
-        let is_lost = agent.presence == Presence::Lost;
-        let was_away = is_lost && agent.tasks.is_empty() && nanos(agent.presence_since) < query.since;
-        if was_away || agent.info.runtimes.hollow || only.as_ref().is_some_and(|only| *only != agent.id) {
-            continue;
-        } else if is_lost {
-            merge.add(number, Some(Answer::missing("unreachable", host, "the agent is lost")));
-        } else {
-            let asking = ask(cluster, agent.id.clone(), host, &query);
-            calls.push(async move { (number, asking.await) });
-        }
-    }
-    let is_known = query.paths.iter().any(|path| exists(&state, path));
-    drop(state);
-    for (number, answer) in stream::iter(calls).buffer_unordered(CALLS_MAX).collect::<Vec<_>>().await {
-        merge.add(number, answer);
-    }
-    if merge.next.is_empty() && !is_known {
+    let only = query.task.as_ref().and_then(|task| logs::agent_of(&cluster.state(), task, None).ok());
+    let lines = find(cluster, &query, only.as_ref()).await;
+    if lines.is_empty() && !query.paths.iter().any(|path| exists(&cluster.state(), path)) {
         return Err(ApiError::not_found(format!(
             "{} does not exist, and no archive has such lines of it",
             query.paths[0]
         )));
     }
-    let chunks = stream::unfold(merge, Merge::pop).ready_chunks(ENTRIES_PER_CHUNK);
-    let end = api.stream_end(request);
-    let body =
-        TransferBody::from_stream(chunks.map(|lines| Ok(Bytes::from(lines.concat())))).until(async move {
-            end.await;
-            io::Error::other("this master has ended the search")
-        });
-    Ok(response::download("application/x-ndjson", body))
+    Ok(archive_answers::respond(api, request, lines.into_stream().map(Some)))
 }
 
-fn exists(state: &State, path: &GroupId) -> bool {
+/// Refuses a search outside of the token's group. The app may be gone, so only its path says whose entries these are.
+pub(super) fn check_paths(api: &ApiContext, paths: &[GroupId]) -> ApiResult<()> {
+    let group = api.cluster.token_group();
+    match paths.iter().find(|path| !group.contains(path.as_str())) {
+        Some(other) => Err(ApiError::forbidden(format!(
+            "The access token is for the group {group}, and this is about {other}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Asks all agents, or `only` one.
+pub(super) async fn find(
+    cluster: &MasterContext,
+    query: &LogQuery,
+    only: Option<&AgentId>,
+) -> Merge<LogEntry> {
+    let state = cluster.state();
+    let mut merge = Merge::new(query.tail);
+    let mut calls = Vec::new();
+    for agent in state.agents.values() {
+        let host = agent.info.hostname.to_string();
+        let is_lost = agent.presence == Presence::Lost;
+        let was_away = is_lost && agent.tasks.is_empty() && nanos(agent.presence_since) < query.since;
+        if was_away || agent.info.runtimes.hollow || only.is_some_and(|only| *only != agent.id) {
+            continue;
+        } else if is_lost {
+            merge.add(Some(Answer::missing("unreachable", host, "the agent is lost")));
+        } else {
+            let (number, asking) = (calls.len(), ask(cluster, agent.id.clone(), host, query));
+            calls.push(async move { (number, asking.await) });
+        }
+    }
+    drop(state);
+    let mut answers: Vec<_> = stream::iter(calls).buffer_unordered(CALLS_MAX).collect().await;
+    answers.sort_by_key(|(number, _)| *number);
+    answers.into_iter().for_each(|(_, answer)| merge.add(answer));
+    merge
+}
+
+pub(super) fn exists(state: &State, path: &GroupId) -> bool {
     state.apps.contains_key(path.as_str())
         || state.has_group(path.as_str())
         || state.jobs.keys().any(|job| path.contains(&job.path()))
 }
 
+/// Reads a parameter, which must be of a `kind` if it is given.
+pub(super) fn optional<T>(
+    params: &QueryParams,
+    key: &str,
+    kind: &str,
+    read: impl Fn(&str) -> Option<T>,
+) -> ApiResult<Option<T>> {
+    params
+        .get(key)
+        .map(|text| read(text).ok_or_else(|| ApiError::unprocessable(format!("{key} must be {kind}"))))
+        .transpose()
+}
+
 fn parse(params: &QueryParams) -> ApiResult<LogQuery> {
-    fn optional<T>(
-        params: &QueryParams,
-        key: &str,
-        kind: &str,
-        read: impl Fn(&str) -> Option<T>,
-    ) -> ApiResult<Option<T>> {
-        params
-            .get(key)
-            .map(|text| read(text).ok_or_else(|| ApiError::unprocessable(format!("{key} must be {kind}"))))
-            .transpose()
-    }
     let now = clock::now();
     let time = |key| {
         let kind = "a time like 2020-01-01T00:00:00Z, or a number of seconds before now";
@@ -128,70 +123,14 @@ fn parse(params: &QueryParams) -> ApiResult<LogQuery> {
     Ok(query)
 }
 
-async fn ask(cluster: &MasterContext, agent: AgentId, host: String, query: &LogQuery) -> Option<Answer> {
-    let calling = cluster.call_agent(&agent, &AgentCall::SearchLogs, TransferBody::json(query));
-    match timeout(SILENCE_MAX, calling).await {
-        Ok(Ok(body)) => Answer::read(host, body.into_lines().boxed()).await,
-        Ok(Err(error)) => Some(Answer::missing("unreachable", host, error)),
-        Err(_) => Some(Answer::missing("unreachable", host, "the agent does not answer")),
-    }
-}
-
-/// What is left of one agent's answer.
-struct Answer {
-    first: LogEntry,
-    rest: BoxStream<'static, io::Result<String>>,
-}
-
-impl Answer {
-    fn missing(kind: &'static str, host: String, cause: impl Display) -> Self {
-        Self {
-            first: LogEntry::gap(kind, &host, format!("lines on {host} may be missing: {cause}")),
-            rest: stream::empty().boxed(),
-        }
-    }
-
-    async fn read(host: String, mut rest: BoxStream<'static, io::Result<String>>) -> Option<Self> {
-        let entry = loop {
-            let silent = |_| Err(io::Error::other("the agent has stopped answering"));
-            match timeout(SILENCE_MAX, rest.try_next()).await.unwrap_or_else(silent).transpose()? {
-                Ok(line) if line.is_empty() => {}
-                line => break line.and_then(|line| Ok(serde_json::from_str(&line)?)),
-            }
-        };
-        Some(
-            entry
-                .map_or_else(|error| Self::missing("unreachable", host, error), |first| Self { first, rest }),
-        )
-    }
-}
-
-struct Merge {
-    /// How many lines are still wanted, if the newest come first.
-    tail: Option<u32>,
-    /// By rank, time and agent. The rank puts missing agents before all lines, in either direction.
-    next: BTreeMap<(bool, String, usize), Answer>,
-}
-
-impl Merge {
-    fn add(&mut self, agent: usize, answer: Option<Answer>) {
-        if let Some(answer) = answer {
-            let time = answer.first.time.clone();
-            self.next.insert((time.is_empty() == self.tail.is_some(), time, agent), answer);
-        }
-    }
-
-    async fn pop(mut self) -> Option<(Vec<u8>, Self)> {
-        let ((.., agent), Answer { first, rest }) = match self.tail {
-            None => self.next.pop_first()?,
-            Some(0) => return None,
-            Some(_) => self.next.pop_last()?,
-        };
-        self.tail = self.tail.map(|left| left - u32::from(first.gap.is_none()));
-        let mut line = serde_json::to_vec(&first).ok()?;
-        line.push(b'\n');
-        let rest = Answer::read(first.host, rest).await;
-        self.add(agent, rest);
-        Some((line, self))
+async fn ask(
+    cluster: &MasterContext,
+    agent: AgentId,
+    host: String,
+    query: &LogQuery,
+) -> Option<Answer<LogEntry>> {
+    match AgentLines::ask(cluster, &agent, AgentCall::SearchLogs, query).await {
+        Ok(lines) => Answer::read(host, lines).await,
+        Err(error) => Some(Answer::missing("unreachable", host, error)),
     }
 }

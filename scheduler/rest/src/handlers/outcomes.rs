@@ -21,7 +21,7 @@ use views::json::measured_agents::MeasuredAgents;
 use views::json::outcome::{Inquiry, explain, outcome_info};
 
 use super::waiting_answer::{self, Awaited, Lines, line_of, number, wait_of};
-use super::{apps, logs};
+use super::{apps, logs, served_requests};
 use crate::context::ApiContext;
 use crate::limits::OUTCOME_WAIT_SECONDS_MAX;
 use crate::requests::request::ApiRequest;
@@ -58,6 +58,18 @@ pub(crate) async fn get(api: &Arc<ApiContext>, request: &ApiRequest, path: &str)
         return Ok(response::ok(&judge.explained(judge.look().await).await));
     }
     Ok(waiting_answer::respond(api, request, wait, judge))
+}
+
+/// Returns the answer for a client whose leader has died while it waited. Only a leader can say more.
+pub(crate) fn unfinished(api: &ApiContext, request: &ApiRequest, path: &str) -> Bytes {
+    let change = change_of(&api.cluster.state(), request, path).unwrap_or_default();
+    line_of(&OutcomeInfo {
+        version: change.version,
+        phase: "running".into(),
+        result: "deploying".into(),
+        message: "the leader has changed; ask again".to_owned(),
+        ..OutcomeInfo::default()
+    })
 }
 
 fn change_of(state: &State, request: &ApiRequest, path: &str) -> ApiResult<Change> {
@@ -176,6 +188,11 @@ impl Judge {
                 failure.last_lines.clone_from(&log);
             }
             reasons.log = log;
+        }
+        if let Some(failure) = &mut outcome.failure {
+            failure.requests =
+                served_requests::failed_by(self.api.cluster.unrestricted(), &failure.app, outcome.version)
+                    .await;
         }
         outcome
     }

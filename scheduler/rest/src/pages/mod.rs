@@ -16,11 +16,13 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use diagnosis::problems::SilentTasks;
+use log_archive::RequestQuery;
 use system::clock::now;
 use ui::{PageContext, PageRoute, ShownOptions, StateFreshness};
 use views::request::principal::Principal;
 
 use crate::context::ApiContext;
+use crate::handlers::served_requests;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
@@ -67,6 +69,31 @@ pub(super) async fn backup_list(
     let (leader_data, freshness) = LeaderData::fetch(api, request, route).await;
     let inputs = PageInputs { route, leader_data, freshness, viewer: ui::Viewer { principal, refusal } };
     let html = with_context(api, request, inputs, |context| ui::backup_list(context, &catalog));
+    Ok(html_response(StatusCode::OK, html))
+}
+
+/// `GET /ui/request-list`: the part of the page of requests that needs the agents' archives. It also says what is wrong with a filter.
+pub(super) async fn request_list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let cluster = api.cluster.unrestricted();
+    let rendering = async {
+        let query = served_requests::parse(api, &request.query)?;
+        if query.id.is_some() {
+            return Ok(ui::request_details(&served_requests::details(cluster, query).await?));
+        }
+        let of_routes = RequestQuery {
+            paths: query.paths.clone(),
+            since: query.since,
+            until: query.until,
+            ..RequestQuery::default()
+        };
+        let last = RequestQuery { tail: Some(ui::REQUESTS_SHOWN), ..query };
+        let (summary, last) = tokio::join!(
+            served_requests::summary(cluster, of_routes),
+            served_requests::last_requests(cluster, last)
+        );
+        ApiResult::Ok(ui::request_list(&summary, &last))
+    };
+    let html = rendering.await.unwrap_or_else(|error| ui::request_refusal(&error.text()));
     Ok(html_response(StatusCode::OK, html))
 }
 

@@ -25,6 +25,8 @@ pub(crate) struct AcceptedDeployment {
     pub warnings: Vec<String>,
     /// What a change of groups removes.
     pub removal: Option<RemovedByChange>,
+    /// Whether it has a log entry. A request that changes nothing gets none.
+    pub is_logged: bool,
 }
 
 /// The apps that a change removes, and the tasks that it ends without others in their place.
@@ -46,7 +48,7 @@ impl RemovedByChange {
 impl AcceptedDeployment {
     /// Creates one without warnings.
     pub fn new(id: DeploymentId, version: Timestamp) -> Self {
-        Self { id, version, warnings: Vec::new(), removal: None }
+        Self { id, version, warnings: Vec::new(), removal: None, is_logged: true }
     }
 }
 

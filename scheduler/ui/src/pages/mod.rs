@@ -28,6 +28,7 @@ mod queue;
 mod recoveries;
 mod releases;
 mod remedies;
+pub(crate) mod requests;
 mod routes;
 mod run_history;
 mod secrets;
@@ -80,6 +81,7 @@ pub fn render(context: &PageContext<'_>, route: &PageRoute) -> (String, bool) {
         PageRoute::EditJob(id) => editor::job_page(context, id.as_deref()),
         PageRoute::Queue => queue::page(context),
         PageRoute::Routes => routes::page(context),
+        PageRoute::Requests => requests::page(context.query),
         PageRoute::Volumes => volumes::page(context),
         PageRoute::Backups => backups::page(context),
         PageRoute::Secrets => secrets::page(context),

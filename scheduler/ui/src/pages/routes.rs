@@ -36,6 +36,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             } @else {
                 (route_table(context, shown.items))
                 (shown.links)
+                p { a href="/ui/requests" { "Requests, errors and latency" } }
             }
         }
         section data-key="ingresses" aria-labelledby="ingresses" {
@@ -68,6 +69,7 @@ pub(super) fn of_app(context: &PageContext<'_>, app: &AppId) -> Markup {
             section data-key="routes" aria-labelledby="routes" {
                 h2 #routes { "Routes" }
                 (route_table(context, &routes))
+                p { a href={ "/ui/requests?path=" (app) } { "Requests, errors and latency" } }
                 (actions(context.principal, &[match context.state.maintenance_of(app) {
                     Some((id, _)) => end_maintenance(id.as_str()),
                     None => begin_maintenance(app.as_str()),

@@ -51,6 +51,7 @@ fn section(route: &PageRoute) -> PageRoute {
         | PageRoute::Task(_)
         | PageRoute::EditApp(_) => PageRoute::Apps,
         PageRoute::Job(_) | PageRoute::EditJob(_) => PageRoute::Jobs,
+        PageRoute::Requests => PageRoute::Routes,
         PageRoute::Agent(_)
         | PageRoute::Machines
         | PageRoute::Masters

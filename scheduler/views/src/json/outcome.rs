@@ -83,6 +83,7 @@ pub fn outcome_info(state: &State, inquiry: Inquiry<'_>, now: Timestamp) -> Outc
             app: failure.app.to_string(),
             cause: failure.cause.clone(),
             last_lines: Vec::new(),
+            requests: Vec::new(),
         }),
         apps: apps.iter().map(describe).collect(),
         ..OutcomeInfo::default()

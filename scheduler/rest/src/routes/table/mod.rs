@@ -8,6 +8,7 @@ mod cluster;
 mod data;
 mod maintenance;
 mod notifications;
+mod served_requests;
 mod web;
 mod workloads;
 
@@ -75,6 +76,7 @@ pub(crate) fn all_routes() -> impl Iterator<Item = &'static Route> {
         workloads::ROUTES,
         accounting::ROUTES,
         archived_logs::ROUTES,
+        served_requests::ROUTES,
         cluster::ROUTES,
         notifications::ROUTES,
         maintenance::ROUTES,

@@ -16,6 +16,10 @@ pub(super) static ROUTES: &[Route] = &[
         read(Leader, Measured, "Shows the charts of an app or a task.",
             |call| Box::pin(pages::usage::charts(call.api, call.request))),
     ]),
+    Route::new(WebUi, "/ui/request-list", VISIBLE, &[
+        read(LeaderBarrier, Transfer, "Shows the requests that the load balancer has served, or one of them.",
+            |call| Box::pin(pages::request_list(call.api, call.request))),
+    ]),
     Route::new(WebUi, "/ui/backup-list", VISIBLE, &[
         read(LeaderBarrier, Transfer, "Shows the backups of a volume, an app or a group, to choose one.",
             |call| Box::pin(pages::backup_list(call.api, call.request, refusal))),

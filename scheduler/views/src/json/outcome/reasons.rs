@@ -2,6 +2,7 @@
 
 use api::{AppOutcome, AppProgress, AppReasons, FailureInfo, OutcomeInfo, OutcomePhase, WaitInfo, WaitKind};
 use base::time::Timestamp;
+use diagnosis::problems::stale_traffic;
 use diagnosis::reasons::with_override;
 use diagnosis::waits::deployment_waits;
 use state::{AppEntry, State};
@@ -27,6 +28,7 @@ pub fn explain(state: &State, outcome: &mut OutcomeInfo, measured: &MeasuredAgen
             let warnings = unplaced.chain(task_warnings(state, entry, measured));
             outcome.warnings.extend(warnings.map(|warning| format!("{}: {warning}", entry.app.id)));
         }
+        outcome.warnings.extend(outdated_ingresses(state, outcome, measured));
         return;
     }
     if outcome.phase() == OutcomePhase::Paused {
@@ -54,6 +56,20 @@ pub fn explain(state: &State, outcome: &mut OutcomeInfo, measured: &MeasuredAgen
     warnings.truncate(APPS_EXPLAINED_MAX);
     outcome.reasons = reasons;
     outcome.warnings = warnings;
+}
+
+/// Names the ingresses that have not got the new tasks of a change.
+fn outdated_ingresses(state: &State, outcome: &OutcomeInfo, measured: &MeasuredAgents) -> Vec<String> {
+    let mut changed = outcome.apps.iter().filter_map(|app| state.app_by_path(&app.id));
+    if !changed.any(|entry| state.public_routes(&entry.app.id).next().is_some()) {
+        return Vec::new();
+    }
+    let ingresses = state.agents.values().filter(|agent| agent.info.outside.ingress.is_some());
+    let warnings = ingresses.filter_map(|agent| {
+        let traffic = stale_traffic(state, &measured.conditions, agent)?;
+        Some(format!("agent {} does not respond. If the machine still runs, {traffic}", agent.info.hostname))
+    });
+    warnings.take(APPS_EXPLAINED_MAX).collect()
 }
 
 /// Returns the app that is to blame, and then the others that are not done. The services of a project mostly wait for that one, or
