@@ -42,7 +42,7 @@ impl FrontDoor {
 /// Returns the variables for a run of the hook job; `None` if it must not run.
 pub fn hook_variables(state: &State) -> Option<BTreeMap<String, String>> {
     let ips = |agent: &Agent| {
-        let public = Vec::from_iter(agent.info.public_ingress_ips());
+        let public = state.public_addresses_of(agent);
         if public.is_empty() { vec![agent.info.ip] } else { public }
     };
     let open = Vec::from_iter(state.machines.open_doors.iter().filter_map(|id| state.agents.get(id)));
@@ -92,5 +92,18 @@ mod tests {
         assert_eq!(see(&mut test, 92, &[2]), "1: 1");
         test.state.begin_rehearsal(deployment(9)).unwrap();
         assert_eq!(hook_variables(&test.state), None);
+    }
+
+    #[test]
+    fn the_hook_job_gets_the_declared_addresses_of_a_machine_behind_nat() {
+        let mut test = TestState::new(0);
+        let mut info = info(1_000);
+        info.outside.ingress = "0.0.0.0:80".parse().ok();
+        test.run(Command::RegisterAgent { id: None, info });
+        test.run(Command::Machine(MachineCommand::OpenDoors(vec![test.agent(0)])));
+        let certificates = std::sync::Arc::make_mut(&mut test.state.certificates);
+        certificates.ingress.public_addresses = vec![[203, 0, 113, 10].into()];
+        let told = hook_variables(&test.state).unwrap();
+        assert_eq!([&told["INGRESS_ADDRESSES"], &told["INGRESS_PRIMARY"]], ["203.0.113.10"; 2]);
     }
 }

@@ -93,10 +93,16 @@ fn visitors_leave_a_silent_machine_and_stay_through_a_restart_of_its_agent() -> 
         let before = serial()?;
         cluster.machines[holder].agent = None;
         says(&cluster, &["machines"], "down")?;
-        std::thread::sleep(Duration::from_secs(5));
         cluster.start_agent(holder)?;
         cluster.wait_for_agents(3)?;
         assert_eq!(serial()?, before, "a record has changed");
+
+        // Without its agent for longer, the ingress is behind.
+        let other = (holder + 1) % 3;
+        cluster.machines[other].agent = None;
+        wait_for("its record to go", || Ok(!records()?.split(' ').any(|ip| ip == ips[other])))?;
+        cluster.start_agent(other)?;
+        wait_for("its record to return", || Ok(records()? == ips.join(" ")))?;
 
         cluster.run(&["masters", "transfer", &cluster.machines[holder].name])?;
         says(&cluster, &["status"], "3/3 agents connected")?;

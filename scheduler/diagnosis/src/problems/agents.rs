@@ -8,6 +8,7 @@ use spec::wire::MachineConditions;
 use state::agent_condition::{AgentCopy, ObservedConditions};
 use state::{Agent, MachineWork, Presence, Scheduling, State};
 
+use super::behind::with_stale_traffic;
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
 use crate::reasons::{Advice, CopyOfAgent, NamedAgent, ProblemReason, SuggestedCommand, replace_command};
 use crate::waits::awaits_silent_agent;
@@ -32,7 +33,10 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
             false if problem.cause == ProblemCause::Scheduling => with_silent_agent(problem, view, agent),
             false => with_last_shortage(problem, agents, agent),
         });
-        found.map(move |problem| with_replacement(problem, state, agent)).chain(copies(agent, agents))
+        let found = found.map(move |problem| with_replacement(problem, state, agent));
+        found
+            .map(move |problem| with_stale_traffic(problem, state, agents, agent))
+            .chain(copies(agent, agents))
     })
 }
 

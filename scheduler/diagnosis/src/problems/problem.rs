@@ -293,9 +293,8 @@ impl Problem {
             (ProblemCause::HookJob, _) => "clusterctl ingress show".to_owned(),
             (ProblemCause::RolledBack, _) => format!("clusterctl releases list {name}"),
             (ProblemCause::RouteNotServed, _) => format!("clusterctl routes {name}"),
-            (ProblemCause::VisitorErrors | ProblemCause::ScheduledRun, _) => {
-                format!("clusterctl logs {name} --tail 50")
-            }
+            (ProblemCause::VisitorErrors, _) => format!("clusterctl requests {name} --errors"),
+            (ProblemCause::ScheduledRun, _) => format!("clusterctl logs {name} --tail 50"),
             (ProblemCause::Ingress, _) | (_, ProblemKind::Route) => "clusterctl routes".to_owned(),
             (ProblemCause::CutOff | ProblemCause::AgentsAwaited | ProblemCause::OptionalTls, _)
             | (_, ProblemKind::Agent | ProblemKind::Store) => "clusterctl agents".to_owned(),

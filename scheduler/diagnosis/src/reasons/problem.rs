@@ -107,6 +107,8 @@ pub enum ProblemReason {
     Replaceable { reason: Box<Self>, command: String },
     #[error("{reason}. Before it stopped responding it reported: {report}")]
     AfterShortage { reason: Box<Self>, report: String },
+    #[error("{reason}. If the machine still runs, {traffic}")]
+    Behind { reason: Box<Self>, traffic: String },
     #[error("{report}{}", after("; to do: ", .advice))]
     Machine { report: String, advice: Option<Advice> },
     #[error(
@@ -370,6 +372,7 @@ impl ProblemReason {
             | Self::RunUnplaced { wait: RunWait::DataLost { wipe: command, .. }, .. }
             | Self::RunStuck { wait: RunWait::UntilStopped { off: command, .. }, .. } => vec![command],
             Self::AfterShortage { reason, .. }
+            | Self::Behind { reason, .. }
             | Self::Replaceable { reason, .. }
             | Self::TaskStays { reason, .. }
             | Self::OfFailedRelease { reason, .. }

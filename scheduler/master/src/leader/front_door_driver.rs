@@ -11,20 +11,22 @@ use std::time::Duration;
 use base::backoff::Backoff;
 use base::ids::{AgentId, JobId, RunId};
 use futures_util::future::join_all;
+use hyper::Request;
+use identity::http_client::{Client, ClientSettings};
 use planner::front_door::{FrontDoor, hook_variables};
 use state::agent_condition::ObservedConditions;
 use state::{Agent, Command, JobCommand, MachineCommand, Outcome, RunOutcome, RunRequest, State, StopReason};
 use system::clock::now;
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
+use transfer::TransferBody;
 
 use crate::context::MasterContext;
 use crate::limits::HOOK_JOB_SECONDS_MAX;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// Time for an ingress to accept a connection. A lost SYN is repeated after a second.
+/// Time for an ingress to say whether it is ready. A lost SYN is repeated after a second.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const REPEAT_AFTER: Duration = Duration::from_secs(600);
 /// The pause after the first failure, which doubles with each further one.
@@ -71,22 +73,25 @@ async fn lead(cluster: &MasterContext) {
     }
 }
 
-/// An ingress outlives its agent, so one that has visitors keeps them for as long as it accepts connections.
+/// An ingress outlives its agent, so one that has visitors keeps them for as long as it says that it is ready.
 async fn is_down(cluster: &MasterContext, state: &State, agents: &ObservedConditions, agent: &Agent) -> bool {
     let is_heard = agents.of_agents().get(&agent.id).is_none_or(|it| !it.is_silent_or_disconnected());
     let serves =
         cluster.ingresses.load().get(&agent.id).is_some_and(|it| it.version > 0 && !it.listeners.is_empty());
-    match agent.info.outside.ingress {
+    match agent.info.ingress_address() {
         _ if is_heard && serves => false,
-        Some(at) if state.machines.open_doors.contains(&agent.id) => {
-            let ip = if at.ip().is_unspecified() { agent.info.ip } else { at.ip() };
-            !matches!(
-                timeout(PROBE_TIMEOUT, TcpStream::connect(SocketAddr::new(ip, at.port()))).await,
-                Ok(Ok(_))
-            )
+        Some(address) if state.machines.open_doors.contains(&agent.id) => {
+            timeout(PROBE_TIMEOUT, is_ready(address)).await != Ok(true)
         }
         _ => true,
     }
+}
+
+async fn is_ready(ingress: SocketAddr) -> bool {
+    let client = Client::new(ClientSettings { proxies: Default::default(), ..ClientSettings::default() });
+    let url = format!("http://{ingress}{}", routes::READINESS_PATH);
+    let Ok(request) = Request::get(url).body(TransferBody::default()) else { return false };
+    client.open(request).await.is_ok_and(|answer| answer.status().is_success())
 }
 
 #[derive(Default)]

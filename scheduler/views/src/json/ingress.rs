@@ -24,8 +24,9 @@ const BACKENDS_SHOWN_MAX: usize = 100;
 pub fn route_list(state: &State, within: &GroupId, measured: &MeasuredAgents, now: Timestamp) -> RouteList {
     let routes = state.routes(scope(measured)).filter(|route| within.contains(route.app.as_str()));
     let ingresses = ingresses(state, measured).map(|(agent, ingress)| {
-        let shown =
-            |address: SocketAddr| SocketAddr::new(reachable_ip(agent, address), address.port()).to_string();
+        let shown = |address: SocketAddr| {
+            SocketAddr::new(reachable_ip(state, agent, address), address.port()).to_string()
+        };
         IngressInfo {
             agent_id: agent.id.to_string(),
             host: agent.info.hostname.clone(),
@@ -104,9 +105,9 @@ fn ingresses<'a>(
     measured.ingresses.iter().flatten().filter_map(|(id, ingress)| Some((&**state.agents.get(id)?, ingress)))
 }
 
-fn reachable_ip(agent: &Agent, listener: SocketAddr) -> IpAddr {
-    let public = agent.info.outside.public_ips.iter().find(|ip| listener.is_ipv6() || ip.is_ipv4());
-    public.copied().unwrap_or(if listener.ip().is_unspecified() { agent.info.ip } else { listener.ip() })
+fn reachable_ip(state: &State, agent: &Agent, listener: SocketAddr) -> IpAddr {
+    let public = state.public_addresses_of(agent).into_iter().find(|ip| listener.is_ipv6() || ip.is_ipv4());
+    public.unwrap_or(if listener.ip().is_unspecified() { agent.info.ip } else { listener.ip() })
 }
 
 fn route_infos(
@@ -139,6 +140,7 @@ fn route_infos(
             maintenance: state.maintenance_of(&status.app).filter(|_| is_http).map(|(id, _)| id.to_string()),
             app: status.app.to_string(),
             url: url(
+                state,
                 route,
                 certificate.as_ref(),
                 front,
@@ -189,14 +191,15 @@ fn unbound_port(state: &State, measured: &MeasuredAgents, address: &RouteAddress
 /// Returns a URL that works in a browser as it is, so a host with a certificate of the local CA gets plain HTTP if it can.
 /// `machine` is the address of any agent, for a port that all of them publish.
 fn url(
+    state: &State,
     route: &AppRoute,
     certificate: Option<&HostCertificateStatus>,
     front: Option<(&Agent, &IngressSummary)>,
     machine: Option<IpAddr>,
 ) -> String {
     let at_port = |scheme: &str, port: u16| {
-        let ip =
-            front.and_then(|(agent, ingress)| Some(reachable_ip(agent, ingress.http.or(ingress.https)?)));
+        let ip = front
+            .and_then(|(agent, ingress)| Some(reachable_ip(state, agent, ingress.http.or(ingress.https)?)));
         let ip = match route.options.publish {
             Some(spec::app::Publication::Loopback) => Some(IpAddr::from([127, 0, 0, 1])),
             Some(spec::app::Publication::All) => ip.or(machine),
