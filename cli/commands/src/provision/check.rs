@@ -9,11 +9,10 @@ use parking_lot::Mutex;
 use system::shell::quote;
 
 use super::cluster::current_context;
-use super::firewall;
 use super::layout::Firewall;
 use super::machine::{Machine, for_each};
 use super::upgrade_plan::{ClusterView, FIREWALL_LEVEL, is_connected};
-use super::{NEEDS_ROOT, addresses_in, require_consent};
+use super::{NEEDS_ROOT, addresses_in, firewall, require_consent, visitors};
 use crate::args::ClientArgs;
 use crate::host::ssh::SshAddress;
 use crate::output::terminal;
@@ -57,6 +56,8 @@ pub fn run(client: &ClientArgs, open_firewall: bool) -> anyhow::Result<()> {
     check_cluster(first, &machines, &[], open_firewall)?;
     let is_reachable = open_local_ports(&machines, open_firewall)?;
     ensure!(is_reachable, "visitors cannot reach an ingress: run the commands above, or add --open-firewall");
+    let obstacles = visitors::obstacles(first, &machines, open_firewall)?;
+    ensure!(obstacles.is_empty(), "{}", obstacles.join("; "));
     let ClusterView { agents, masters, .. } = first.view()?;
     for machine in MachineList::of(agents, masters).machines {
         let is_up = machine.state() != MachineState::Down
@@ -321,7 +322,7 @@ pub fn clear(
 }
 
 /// Returns a line that a person can paste on their own computer.
-fn remote_command(ssh: &SshAddress, script: &str) -> String {
+pub(super) fn remote_command(ssh: &SshAddress, script: &str) -> String {
     match ssh.user() {
         Some("root") => format!("ssh {ssh} {}", quote(script)),
         _ => format!("ssh {ssh} {}", quote(&format!("sudo sh -c \"{script}\""))),

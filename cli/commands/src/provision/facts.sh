@@ -20,7 +20,7 @@ if LC_ALL=C ufw status 2>/dev/null | grep -q '^Status: active'; then
     LC_ALL=C ufw status | awk '/ALLOW +Anywhere/ { print "allowed " $1 }'
     # Only the verbose list has the ports of a profile such as "Nginx Full".
     LC_ALL=C ufw status verbose | awk '/^Default: allow \(incoming/ || /^Anywhere +ALLOW IN +Anywhere/ { print "rule 1:65535" }
-        !/\(v6\)/ && /(ALLOW|LIMIT) IN/ { print "rule " ($1 ~ /[.]/ ? $2 : $1) }'
+        !/\(v6\)/ && /(ALLOW|LIMIT) IN/ { ports = $1 ~ /[.]/ ? $2 : $1; print "rule " ports; if (!/IN +Anywhere/) print "limited " ports }'
     LC_ALL=C ufw status verbose | grep -qE '^Default: allow \(incoming|(^| )(53[^ ]*|Anywhere) on docker0 +ALLOW' ||
         ip -o -4 address show docker0 2>/dev/null | sed -n 's/.* inet \([0-9.]*\).*/closed-bridge \1/p'
 elif firewall-cmd --state >/dev/null 2>&1; then
@@ -28,6 +28,9 @@ elif firewall-cmd --state >/dev/null 2>&1; then
     for port in $(firewall-cmd --list-ports); do echo "allowed $port"; done
     firewall-cmd --list-all | sed 's/ (.*//' | grep -oE 'target: ACCEPT|\<https?\>|port="[0-9-]+" protocol="tcp"|[0-9-]+/tcp' |
         sed 's/^target.*/1-65535/; s/^http$/80/; s/^https$/443/; s/^port="\([^"]*\).*/\1/; s/^/rule /'
+    firewall-cmd --list-rich-rules | sed -n 's/.* source .* port="\([0-9-]*\)" protocol="tcp".*/limited \1/p'
+elif iptables -w 5 -S INPUT 2>/dev/null | grep -qE -- '-P INPUT DROP|-j (DROP|REJECT)'; then
+    echo "iptables"
 fi
 data=$([ ! -e /etc/gantry/agent.conf ] || setting agent data-dir); data=${data:-/var/lib/gantry-agent}/volumes
 while [ ! -e "$data" ]; do data=$(dirname "$data"); done

@@ -54,3 +54,22 @@ pub(crate) fn missing_resolver_rule(facts: &Facts) -> Option<String> {
     let (Some(bridge), Some(_)) = (facts.closed_bridge, facts.agent) else { return None };
     Some(format!("ufw allow in on docker0 to {bridge} port 53 comment gantry"))
 }
+
+/// Returns the command that lets visitors through plain iptables, and containers reach DNS. It also adds the rules to the file that
+/// Debian's or Red Hat's relatives load at boot. To save all rules there would include Docker's.
+pub(crate) fn iptables_rules(ports: &[u16]) -> String {
+    let of_visitors = ports.iter().map(|port| format!("-p tcp --dport {port} -j ACCEPT"));
+    let of_containers =
+        ["udp", "tcp"].map(|protocol| format!("-i docker0 -p {protocol} --dport 53 -j ACCEPT"));
+    let rules = Vec::from_iter(of_visitors.chain(of_containers));
+    let now: String = rules.iter().map(|rule| format!("iptables -I INPUT {rule} && ")).collect();
+    let edits: String = rules
+        .iter()
+        .map(|rule| format!(" -e '/^[*]filter/,/^COMMIT/{{/^COMMIT/i-I INPUT {rule}' -e '}}'"))
+        .collect();
+    let saved = ["/etc/iptables/rules.v4", "/etc/sysconfig/iptables"];
+    format!(
+        "{now}{}",
+        saved.map(|file| format!("if [ -e {file} ]; then sed -i{edits} {file}; fi")).join(" && ")
+    )
+}

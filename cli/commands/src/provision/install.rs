@@ -12,7 +12,7 @@ use super::cluster::{Cluster, current_context, runtime};
 use super::layout::address_choices;
 use super::machine::{Machine, for_each, retry};
 use super::upgrade_plan::{ClusterView, Service};
-use super::{addresses_in, require_consent};
+use super::{addresses_in, require_consent, visitors};
 use crate::args::ClientArgs;
 use crate::args::machine::{InitArgs, JoinArgs, MachineMasterArgs, SshInstallArgs};
 use crate::contexts;
@@ -100,11 +100,16 @@ pub fn init(client: &ClientArgs, args: &InitArgs) -> anyhow::Result<()> {
     first.report("enabling the cluster network");
     // With JSON it leaves the test of the tunnels to what follows.
     first.clusterctl(&["-o", "json", "network", "enable"]).context(INCOMPLETE)?;
-    installation.verify()?;
+    let has_visitors = installation.verify()?;
     let view = first.view()?;
     advise_on_masters(&view, &machines);
+    let closed = if has_visitors {
+        ""
+    } else {
+        " Visitors don't reach it yet: see above, and try again with `clusterctl machines check`."
+    };
     terminal::announce(&format!(
-        "\nThe cluster is ready, and {name} is your current context. If your provider has a firewall, open ports 80 and 443 there.\n\n  \
+        "\nThe cluster is ready, and {name} is your current context.{closed}\n\n  \
          clusterctl compose up               deploys a project\n  \
          clusterctl ui                       opens the web UI\n  \
          clusterctl backups enable TARGET    saves all data and keys\n  \
@@ -215,8 +220,8 @@ impl Installation<'_> {
         runtime()?.block_on(contexts::add_machines(context, &addresses, true)).context(INCOMPLETE)
     }
 
-    /// Checks the machines again, now that their services listen.
-    fn verify(&self) -> anyhow::Result<()> {
+    /// Checks the machines again, now that their services listen. Returns whether visitors reach them.
+    fn verify(&self) -> anyhow::Result<bool> {
         let checking = || {
             let inspect = |all: &[Machine]| {
                 all.iter().map(|machine| Machine::inspect(&machine.ssh)).collect::<anyhow::Result<Vec<_>>>()
@@ -225,8 +230,10 @@ impl Installation<'_> {
             check::check_cluster(self.first, &machines, &others, self.wishes.options.open_firewall)?;
             // The cluster works without visitors, and people may want to deploy before they let them in.
             check::open_local_ports(&machines, self.wishes.options.open_firewall)?;
+            let obstacles = visitors::obstacles(self.first, &machines, self.wishes.options.open_firewall)?;
             machines.iter().for_each(|machine| machine.report("ready"));
-            anyhow::Ok(())
+            obstacles.iter().for_each(|obstacle| terminal::announce(obstacle));
+            anyhow::Ok(obstacles.is_empty())
         };
         checking().context("Gantry is installed, but not ready; the same command checks it again")
     }
@@ -406,6 +413,9 @@ impl Installation<'_> {
         agent.extend((!self.wishes.options.no_ingress).then(|| "--ingress".to_owned()));
         if machine.facts.agent.is_none() && self.needs_address_as_host(member)? {
             agent.push("--advertise-ip".to_owned());
+        }
+        if let Some(public) = machine.ssh.endpoint().and_then(|ssh| machine.facts.address_behind_nat(ssh)) {
+            agent.push(format!("--public-ip={public}"));
         }
         agent.extend_from_slice(&self.wishes.agent);
         self.enroll(member, Service::Agent, &agent)?;

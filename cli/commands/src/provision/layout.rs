@@ -36,10 +36,14 @@ pub struct Facts {
     pub docker_major: Option<u32>,
     pub misses_docker_at_boot: bool,
     pub firewall: Option<Firewall>,
+    /// Whether plain iptables, without ufw or firewalld, turn some connections away.
+    pub has_iptables: bool,
     /// Those that the firewall opens to all, such as `8080/tcp`.
     pub allowed_ports: Vec<String>,
     /// The TCP ports that the firewall opens to anyone at all, if only to a balancer.
     pub ports_with_rules: Vec<RangeInclusive<u16>>,
+    /// Those of them whose rule names a source.
+    pub limited_ports: Vec<RangeInclusive<u16>>,
     /// Where visitors reach the installed ingress.
     pub ingress_ports: Vec<u16>,
     /// The machine's address on Docker's bridge, if ufw keeps containers from asking the agent's resolver there.
@@ -95,8 +99,10 @@ impl Facts {
                 "firewall" => {
                     facts.firewall = Some(Firewall::Firewalld { trusts_tunnel: value.ends_with("yes") })
                 }
+                "iptables" => facts.has_iptables = true,
                 "allowed" => facts.allowed_ports.extend(allowed_ports(value)),
                 "rule" => facts.ports_with_rules.extend(tcp_ranges(value)),
+                "limited" => facts.limited_ports.extend(tcp_ranges(value)),
                 "ingress" => {
                     let address = value.parse::<SocketAddr>().ok().filter(|at| !at.ip().is_loopback());
                     facts.ingress_ports.extend(address.map(|at| at.port()));
@@ -127,6 +133,19 @@ impl Facts {
 
     pub fn is_installed(&self) -> bool {
         self.master.is_some() || self.agent.is_some()
+    }
+
+    /// Returns the public address of a machine behind one-to-one NAT, given where SSH has reached it. An address that forwards another
+    /// port is probably that of a gateway for several machines.
+    pub fn address_behind_nat(&self, ssh: SocketAddr) -> Option<IpAddr> {
+        let has_public =
+            self.addresses.iter().any(|own| is_public_ip(*own) && own.is_ipv4() == ssh.is_ipv4());
+        (is_public_ip(ssh.ip()) && !has_public && self.is_port_taken(None, ssh.port())).then_some(ssh.ip())
+    }
+
+    /// Whether ufw or firewalld has a rule for a port that admits only some addresses, such as those of a balancer.
+    pub fn is_limited_to_some(&self, port: u16) -> bool {
+        self.limited_ports.iter().any(|ports| ports.contains(&port))
     }
 
     pub fn lacks(&self, tool: &str) -> bool {

@@ -20,6 +20,7 @@ mod uninstall;
 mod upgrade;
 mod upgrade_notice;
 mod upgrade_plan;
+mod visitors;
 
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;

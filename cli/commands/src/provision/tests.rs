@@ -11,6 +11,17 @@ fn facts(lines: &str) -> Facts {
 }
 
 #[test]
+fn a_machine_behind_nat_has_the_public_address_at_which_ssh_has_reached_it() {
+    let public =
+        |lines, ssh: &str| facts(lines).address_behind_nat(ssh.parse().unwrap()).map(|ip| ip.to_string());
+    let private = "address 10.0.0.5, listener 0.0.0.0:22";
+    assert_eq!(public(private, "203.0.113.7:22").as_deref(), Some("203.0.113.7"));
+    assert_eq!(public(private, "192.168.1.7:22"), None);
+    assert_eq!(public(private, "203.0.113.7:2201"), None, "a gateway forwards another port");
+    assert_eq!(public("address 198.51.100.2, listener 0.0.0.0:22", "203.0.113.7:22"), None);
+}
+
+#[test]
 fn a_private_network_of_all_machines_is_tried_first() {
     let choices = |first, second| format!("{:?}", address_choices(&[&facts(first), &facts(second)]));
     let both = "address 203.0.113.1, address 10.0.0.1";

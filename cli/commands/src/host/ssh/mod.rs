@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::io::{self, Read};
-use std::net::Ipv6Addr;
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::str::FromStr;
@@ -107,6 +107,22 @@ impl SshAddress {
         command.args(self.port.map(|port| format!("-p{port}")));
         command.args(options).args(["--", &self.host]);
         command
+    }
+
+    /// Returns where `ssh` connects to, by the user's configuration; IPv4 if there is a choice. `None` if it goes through a proxy.
+    pub(crate) fn endpoint(&self) -> Option<SocketAddr> {
+        let output = self.ssh(&["-G"]).stdin(Stdio::null()).output().ok()?;
+        let settings = String::from_utf8_lossy(&output.stdout);
+        let setting =
+            |name: &str| settings.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        if ["proxyjump", "proxycommand"]
+            .into_iter()
+            .any(|name| setting(name).is_some_and(|proxy| proxy != "none"))
+        {
+            return None;
+        }
+        let addresses = (setting("hostname")?, setting("port")?.parse().ok()?).to_socket_addrs().ok()?;
+        addresses.min_by_key(SocketAddr::is_ipv6)
     }
 
     /// Runs a script as [`Self::command`] does, and returns its output.
