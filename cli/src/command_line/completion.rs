@@ -53,6 +53,7 @@ const NAMED: &[(&str, &str, &[NamedThing])] = &[
     ("jobs", "job", &[Job]),
     ("tasks", "app", &[App]),
     ("routes", "app", &[App]),
+    ("requests", "app", &[App]),
     ("promote", "app", &[App]),
     ("scale", "app", &[App]),
     ("restart", "app", &[App]),

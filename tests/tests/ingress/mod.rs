@@ -2,6 +2,7 @@
 
 mod acme;
 mod autoscaling;
+mod behind;
 mod browsing;
 mod caddy;
 pub mod front_proxy;
@@ -11,6 +12,7 @@ mod masters;
 mod one_machine;
 mod packet_loss;
 mod pebble;
+mod requests;
 mod rules;
 mod shop;
 mod three_machines;

@@ -23,6 +23,7 @@ pub mod nouns;
 mod quotas;
 mod releases;
 pub mod remote;
+pub(crate) mod requests;
 pub mod results;
 pub(crate) mod routes;
 mod run;

@@ -126,6 +126,7 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Tasks { .. }
         | Verb::Top
         | Verb::Routes(_)
+        | Verb::Requests(_)
         | Verb::Network { verb: None | Some(NetworkVerb::Status | NetworkVerb::Check) }
         | Verb::Firewall { verb: None | Some(FirewallVerb::Show) }
         | Verb::Acme { verb: AcmeVerb::Show }
@@ -209,6 +210,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         }
         Verb::MaintenanceMode(verb) => pages::maintenance(master, output, verb).await?,
         Verb::ErrorPages(verb) => pages::error_pages(master, output, verb).await?,
+        Verb::Requests(args) => routes::requests::run(master, output, &args).await?,
         Verb::Routes(listed) => {
             let args = listed.into_args();
             routes::run(master, output, args).await?

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context;
+use harness::wait_until;
 
 use super::laptop::{items, text};
 use super::rules::{Finding, Live, RESOURCES, Release, Rule, Told, is_about_rollback};
@@ -82,6 +83,13 @@ impl Witnesses<'_> {
             parts: answers.lines().map(str::to_owned).collect(),
             passwords: versions.into_iter().filter(opens).collect(),
         })
+    }
+
+    /// Looks up a new request by the id that its visitor got.
+    pub fn unrecorded_request(&self) -> Option<Finding> {
+        let script = "clusterctl requests --id $(visit /versions -o /dev/null -w '%header{x-request-id}') | grep '^task '";
+        let found = wait_until("the record", || self.laptop.ask(script));
+        found.err().map(|error| Finding(Rule::Commands, format!("a request cannot be found: {error:#}")))
     }
 
     pub fn told(&self) -> Told {

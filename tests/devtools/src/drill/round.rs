@@ -87,6 +87,7 @@ impl<'a> Site<'a> {
             return Ok(false);
         }
         checked.context("the shop does not list its orders")?;
+        witnesses.report(witnesses.unrecorded_request());
         let is_training = self.check_training(has_lost_checkpoint);
         let members = self.members()?;
         self.resources.push(witnesses.resources(&members)?);

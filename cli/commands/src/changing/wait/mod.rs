@@ -21,6 +21,7 @@ pub(crate) use self::services::wait_for_services;
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
 use crate::host::ended_by_signal::StopSignals;
 use crate::lookups::deployments::{running_deployments, stopping_failure};
+use crate::output::requests::request_line;
 use crate::output::table::{paint, print_json};
 use crate::output::terminal;
 
@@ -263,6 +264,16 @@ impl WaitReport {
         for reasons in &self.outcome.reasons {
             reasons.lines.iter().for_each(|line| terminal::print_error(&format!("  {line}")));
             reasons.log.iter().for_each(|line| terminal::print_error(&format!("    {line}")));
+        }
+        let failed = self.outcome.failure.as_ref().map_or(&[][..], |failure| &failure.requests);
+        if let Some(last) = failed.last() {
+            terminal::print_error(&format!(
+                "  failed requests (`clusterctl requests --id {}` shows why):",
+                last.id
+            ));
+            failed
+                .iter()
+                .for_each(|request| terminal::print_error(&format!("    {}", request_line(request))));
         }
         for warning in &self.outcome.warnings {
             terminal::print_error(&format!("{}: {warning}", paint(YELLOW, "warning")));

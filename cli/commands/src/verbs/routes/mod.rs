@@ -1,6 +1,7 @@
 //! `clusterctl routes` and `acme`: where the load balancer serves apps, and with which certificates.
 
 pub mod pages;
+pub mod requests;
 
 use api::{AcmeChange, AcmeInfo, IngressSettingsInfo, LocalAuthorityInfo, RouteList};
 use base::time::Timestamp;
