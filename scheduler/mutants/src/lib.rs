@@ -243,6 +243,14 @@ pub enum Mutant {
     IgnoreVisitors,
     /// A rollback goes to the release before, even if that has failed.
     ReturnToFailed,
+    /// A master's zone counts as current for as long as the master knows a leader.
+    TrustOldZone,
+    /// A replaced task ends while a master that is cut off may still name it.
+    OutliveTask,
+    /// An ingress that is behind has nobody to ask, and stays ready.
+    AskNobody,
+    /// The port of an ended task is released while an ingress that is behind still lists it.
+    ReuseListedPort,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

@@ -37,6 +37,7 @@ mod store_histories;
 pub mod tenants;
 mod time_repairs;
 pub mod trace;
+mod traffic_histories;
 mod usage_histories;
 mod volume_histories;
 mod volume_moves;
@@ -130,6 +131,7 @@ fn run_histories(seed: u64) -> Result<(), (&'static str, String)> {
     store_histories::run(seed).map_err(of("I53"))?;
     requeue_histories::run(seed).map_err(of("I65"))?;
     release_histories::run(seed)?;
+    traffic_histories::run(seed)?;
     usage_histories::run(seed).map_err(of("I64"))
 }
 

@@ -139,6 +139,9 @@ impl TableLeader {
         let process = cluster.masters.get_mut(&master).and_then(|master| master.process.as_mut());
         let process = process.expect("it leads");
         process.on_ingress_backends(round.backends);
+        if let Some(release) = round.release {
+            process.propose_own(release, &mut cluster.bus);
+        }
         let Some(command) = round.command else {
             let members = self.sessions.keys().filter(|(_, is_ingress)| !is_ingress);
             let keys = BTreeMap::from_iter(members.map(|(agent, _)| (agent.clone(), key_of(agent))));
