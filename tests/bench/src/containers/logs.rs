@@ -30,7 +30,7 @@ const DAY_NANOS: u64 = 86_400_000_000_000;
 #[derive(clap::Args)]
 pub struct LogsBenchArgs {
     /// What is measured.
-    #[arg(long, value_delimiter = ',', default_value = "search,tenfold,quiet")]
+    #[arg(long, value_delimiter = ',', default_value = "search,tenfold,quiet,requests")]
     parts: Vec<Part>,
     /// Size of the lines in MB.
     #[arg(long, default_value_t = 1000)]
@@ -49,12 +49,14 @@ enum Part {
     /// Includes `search`, which it is compared with.
     Tenfold,
     Quiet,
+    /// Searches among a million requests.
+    Requests,
 }
 
 /// Runs the benchmark.
 pub async fn run(options: &LogsBenchArgs) -> anyhow::Result<()> {
     let dir = cargo::scratch_dir("bench-logs")?;
-    if options.parts != [Part::Quiet] {
+    if options.parts.contains(&Part::Search) || options.parts.contains(&Part::Tenfold) {
         let measured = search(options, &dir).await;
         fs::remove_dir_all(dir.join("agent/logs"))?;
         fs::remove_file(dir.join("lines.gz"))?;
@@ -62,6 +64,9 @@ pub async fn run(options: &LogsBenchArgs) -> anyhow::Result<()> {
     }
     if options.parts.contains(&Part::Quiet) {
         idle::measure_containers(options.containers, options.seconds, &dir).await?;
+    }
+    if options.parts.contains(&Part::Requests) {
+        super::requests::run(&cargo::scratch_dir("bench-requests")?).await?;
     }
     Ok(())
 }
@@ -120,7 +125,7 @@ async fn search(options: &LogsBenchArgs, dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns the median seconds of a command, and the number of lines that it prints.
-fn timed(command: &mut Command, runs: usize) -> anyhow::Result<(f64, usize)> {
+pub(super) fn timed(command: &mut Command, runs: usize) -> anyhow::Result<(f64, usize)> {
     let mut times = Vec::new();
     let mut lines = 0;
     for _ in 0..runs {

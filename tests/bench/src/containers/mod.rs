@@ -6,3 +6,4 @@ pub mod idle;
 pub mod launch;
 pub mod logs;
 pub mod memory;
+mod requests;

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use harness::stop;
 
 use super::rules::AUTHORIZATION;
-use super::servers::{HOST, RunningProxy};
+use super::servers::{HOST, ProxyKind, RunningProxy};
 use crate::servers::server_group::cpu_time;
 
 pub(super) const SCHEMES: [&str; 2] = ["http", "https"];
@@ -64,7 +64,14 @@ pub(super) fn wrk(
     let result: WrkResult = serde_json::from_str(text.lines().last().unwrap_or_default())
         .with_context(|| format!("wrk printed something else:\n{text}"))?;
     ensure!(result.requests > 0.0, "{:?} answered no request:\n{text}", proxy.kind);
-    Ok(WrkResult { cpu: cpu_time(proxy.pid()).saturating_sub(before), ..result })
+    let mut of_agent = Duration::ZERO;
+    if proxy.kind == ProxyKind::Gantry {
+        // The spool may have had no room for all of them, since nobody has taken it meanwhile.
+        let (count, time) = proxy.archive_requests()?;
+        ensure!(count > 0, "Gantry has recorded no request");
+        of_agent = time.mul_f64((result.requests / count as f64).max(1.0));
+    }
+    Ok(WrkResult { cpu: cpu_time(proxy.pid()).saturating_sub(before) + of_agent, ..result })
 }
 
 /// Uploads [`UPLOAD_BYTES`], and returns the time until the backend had them all.

@@ -29,10 +29,10 @@ const CHANGES: usize = 5;
 /// The pause before a change, in which a proxy finishes the work of the last one.
 const CHANGE_PAUSE: Duration = Duration::from_millis(500);
 
-/// The goals for Gantry's requests per CPU second, as multiples of those of others. That for the baseline allows for noise.
+/// The goals for Gantry's requests per CPU second, as multiples of those of others. A baseline may record no requests.
 const RATIOS_MIN: [(ProxyKind, f64); 4] = [
-    (ProxyKind::Baseline, 0.95),
-    (ProxyKind::HAProxy, 0.8),
+    (ProxyKind::Baseline, 0.85),
+    (ProxyKind::HAProxy, 1.0),
     (ProxyKind::Caddy, 2.0),
     (ProxyKind::Traefik, 2.0),
 ];

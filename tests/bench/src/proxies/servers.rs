@@ -1,6 +1,9 @@
 //! The proxies, with the same routes in the configuration of each, and the backends behind them. All stay on loopback, and
-//! have no access log, admin endpoint, update check, telemetry or automatic certificate.
+//! have no admin endpoint, update check, telemetry or automatic certificate. Gantry records each request, as it always does, and
+//! HAProxy writes its HTTP log with a request id to a file. The others log nothing.
 
+use std::fs::File;
+use std::io::BufReader;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -18,7 +21,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use ingress::{IngressClient, IngressOptions};
-use routes::{HttpRoute, PemCertificate, RoutingTable, WeightedBackend};
+use routes::{BackendTask, HttpRoute, PemCertificate, RoutingTable, WeightedBackend};
 use serde_json::{Map, Value, json};
 
 use super::rules;
@@ -27,6 +30,9 @@ use crate::{measured_programs, single_threaded};
 
 /// The host of the route that gets requests. It is the one that [`http::tcp`] sends.
 pub(super) const HOST: &str = "localhost";
+/// What the records of requests say of their backend.
+const TASK: &str = "web.instance-67e55044-10b1-11ea-9a9f-362b9e155667._app.1";
+const VERSION: &str = "2027-01-31T12:00:00.000Z";
 /// The pause between two requests that ask whether a change is in effect.
 const PROBE_PAUSE: Duration = Duration::from_millis(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -96,6 +102,11 @@ impl ProxySetup {
     }
 }
 
+fn thread_time() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+}
+
 /// Starts a server that answers with its number and the size of the request's body, until this program ends.
 fn start_backend(number: usize) -> anyhow::Result<SocketAddr> {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -153,6 +164,22 @@ impl<'a> RunningProxy<'a> {
 
     pub(super) fn pid(&self) -> u32 {
         self.processes.last().map_or(0, Daemon::pid)
+    }
+
+    /// Archives the requests that Gantry has recorded, as its agent does. Returns their number, and the processor time for that.
+    pub(super) fn archive_requests(&self) -> anyhow::Result<(usize, Duration)> {
+        std::thread::sleep(ingress::limits::RECORD_DELAY * 4);
+        let mut archive = log_archive::Archive::open(&self.dir.join("logs"), |_| false)?;
+        let (mut count, mut time) = (0, Duration::ZERO);
+        let number = archive.requests.next_position(log_archive::nanos(system::clock::now()));
+        for (number, path) in ingress::take_spools(&self.dir, number)? {
+            count += std::fs::read(&path)?.iter().filter(|byte| **byte == b'\n').count();
+            let began = thread_time();
+            archive.requests.add_spool(number, BufReader::with_capacity(256 << 10, File::open(&path)?))?;
+            std::fs::remove_file(path)?;
+            time += thread_time() - began;
+        }
+        Ok((count, time))
     }
 
     pub(super) fn url(&self, scheme: &str) -> String {
@@ -258,6 +285,7 @@ impl<'a> RunningProxy<'a> {
                     app: format!("/{host}"),
                     hosts: vec![host],
                     rules: self.has_rules().then(rules::gantry),
+                    tasks: [(address, BackendTask { id: TASK.into(), version: VERSION.into() })].into(),
                     backends: vec![WeightedBackend { address, weight: 1 }],
                     ..Default::default()
                 });
@@ -271,10 +299,12 @@ impl<'a> RunningProxy<'a> {
             }
             ProxyKind::HAProxy => {
                 let head = format!(
-                    "global\n maxconn 1000\n\
+                    "global\n maxconn 1000\n log stdout format raw local0\n\
                      defaults\n mode http\n timeout connect 3s\n timeout client 30s\n timeout server 30s\n \
-                     option forwardfor\n http-reuse always\n\
+                     option forwardfor\n http-reuse always\n log global\n option httplog\n\
                      frontend all\n bind {http}\n bind {https} ssl crt \"{}\"\n \
+                     unique-id-format %[uuid]\n unique-id-header X-Request-Id\n \
+                     http-response set-header X-Request-Id %[unique-id]\n \
                      use_backend %[req.hdr(host),field(1,:),lower]\n",
                     pem.display()
                 );
