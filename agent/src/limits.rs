@@ -1,10 +1,10 @@
-//! The limits of this crate that users can reach. Each has a row in `docs/limits.md`, which says what happens beyond it.
+//! The limits of this crate. Those that ordinary use can reach also have a row in `docs/limits.md`.
 
 /// Time for which a task with a full spool waits without a sign of `clusterctl run`; long enough to restart masters and
 /// agents. Then the task continues, and its further output only goes to its log.
 pub(crate) const OUTPUT_READER_SECONDS_MAX: u64 = 600;
 
-/// Machines that an agent pings in one round, to keep new connections away from silent ones.
+/// Machines that an agent pings in one round, to keep new connections away from silent ones. Beyond, they take turns.
 pub(crate) const WATCHED_MACHINES_MAX: usize = 256;
 
 /// Commands that clients run at once in the tasks of one agent. Further ones fail.

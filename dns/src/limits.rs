@@ -1,4 +1,4 @@
-//! The limits of this crate that users can reach. Each has a row in `docs/limits.md`, which says what happens beyond it.
+//! The limits of this crate. Those that ordinary use can reach also have a row in `docs/limits.md`.
 
 /// TCP connections of one DNS server. Beyond, the connection that has waited longest, for its client or for
 /// a resolver outside of the cluster, is closed.
@@ -29,7 +29,8 @@ pub const DNS_WAITING_MAX: usize = 512;
 /// two seconds, so this allows 192 queries a second.
 pub const DNS_FORWARDS_MAX: usize = 384;
 
-/// Datagrams that wait at one socket because their clients have used up their share of its thread. They take at most 4 MiB.
+/// Datagrams that wait at one socket because their clients have used up their share of its thread. They take at most 4 MiB. Beyond,
+/// the oldest is dropped.
 pub(crate) const DNS_DEFERRED_MAX: usize = 1024;
 
 /// Memory for the answers about existing names that the resolver of an agent keeps for the time without a master: some

@@ -1,4 +1,4 @@
-//! The limits of this crate that users can reach. Each has a row in `docs/limits.md`, which says what happens beyond it.
+//! The limits of this crate. Those that ordinary use can reach also have a row in `docs/limits.md`.
 
 /// Tasks on a machine whose loss `status` and a drain forecast. `machines forecast` takes any number.
 pub const FORECAST_TASKS_MAX: usize = 2_000;

@@ -1,4 +1,4 @@
-//! The limits of this crate that users can reach. Each has a row in `docs/limits.md`, which says what happens beyond it.
+//! The limits of this crate. Those that ordinary use can reach also have a row in `docs/limits.md`.
 
 /// Seconds for which a transfer may send nothing while its task is stopped. The last pass of a move also gets twice the time of
 /// the pass before it, since it reads the same files.
@@ -7,7 +7,7 @@ pub const HELD_STALL_SECONDS: u64 = 60;
 /// The same while the task runs. An agent sends nothing while it hashes a volume, which takes hours for some terabytes.
 pub(crate) const TRANSFER_STALL_SECONDS: u64 = 21_600;
 
-/// Bytes of the email address, of a URL or of an error message of an ACME authority.
+/// Bytes of the email address, of a URL or of an error message of an ACME authority. Settings get 422 beyond, and messages are cut.
 pub(crate) const ACME_TEXT_BYTES_MAX: usize = 1024;
 
 /// Entries of a list of networks in the settings of the ingresses, or of DNS zones for ACME. CloudFront has about 200 networks.

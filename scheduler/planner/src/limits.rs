@@ -1,4 +1,4 @@
-//! The limits of this crate that users can reach. Each has a row in `docs/limits.md`, which says what happens beyond it.
+//! The limits of this crate. Those that ordinary use can reach also have a row in `docs/limits.md`.
 
 /// Tasks on one agent, unless `--max-tasks-per-agent` is given; simulated agents have no limit. Further
 /// tasks wait with that reason, and running ones are never killed because of it. A Linux bridge connects

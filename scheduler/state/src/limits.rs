@@ -1,4 +1,4 @@
-//! The limits of this crate that users can reach. Each has a row in `docs/limits.md`, which says what happens beyond it.
+//! The limits of this crate. Those that ordinary use can reach also have a row in `docs/limits.md`.
 
 // Documents. Checked when a document is read: definitions that an older release has stored stay valid.
 
@@ -16,7 +16,7 @@ pub(crate) const FORMER_VOLUME_COPIES_MAX: usize = 16;
 /// Seconds for which the source of a move is kept. A night is time enough to notice that something is wrong with the target.
 pub const REPLACED_COPY_SECONDS: u64 = 86_400;
 
-/// Groups, apps and volumes for which `clusterctl volumes mirror` remembers its options.
+/// Groups, apps and volumes for which `clusterctl volumes mirror` remembers its options. 409 beyond.
 pub(crate) const MIRROR_DEFAULTS_MAX: usize = 10_000;
 
 /// Secrets of an app or a job, once the cluster has secrets. All of them fit in one frame to the agent. 422 beyond.
@@ -108,7 +108,8 @@ pub(crate) const CHANNELS_MAX: usize = 100;
 /// Silences that have not expired. 409 beyond.
 pub(crate) const SILENCES_MAX: usize = 1000;
 
-/// Unresolved alerts of a channel, and apps and jobs with problems on their timeline. Both are in the replicated state.
+/// Unresolved alerts of a channel, and apps and jobs with problems on their timeline. Both are in the replicated state. Further
+/// alerts wait, and the oldest problems are dropped.
 pub const ALERTS_MAX: usize = 1000;
 
 /// Networks and ports that are listed for the firewall. 409 beyond.

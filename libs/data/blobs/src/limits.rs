@@ -1,4 +1,4 @@
-//! The limits of this crate that users can reach. Each has a row in `docs/limits.md`, which says what happens beyond it.
+//! The limits of this crate. Those that ordinary use can reach also have a row in `docs/limits.md`.
 
 /// Bytes of a block, the unit in which files are compared, sent and stored. Tree ids depend on it.
 pub(crate) const BLOCK_BYTES_MAX: usize = 1 << 20;

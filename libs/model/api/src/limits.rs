@@ -1,6 +1,7 @@
-//! The limits of this crate that users can reach. Each has a row in `docs/limits.md`, which says what happens beyond it.
+//! The limits of this crate. Those that ordinary use can reach also have a row in `docs/limits.md`.
 
-/// The certificates of a bucket's CA. A system's whole bundle fits, and so does the header that takes them to an agent.
+/// The certificates of a bucket's CA. A system's whole bundle fits, and so does the header that takes them to an agent. More are
+/// rejected.
 pub const BUCKET_CA_BYTES_MAX: usize = 256 << 10;
 
 /// Bytes of a request's body. 413 beyond.

@@ -1,4 +1,4 @@
-//! The limits of this crate that users can reach. Each has a row in `docs/limits.md`, which says what happens beyond it.
+//! The limits of this crate. Those that ordinary use can reach also have a row in `docs/limits.md`.
 
 // Documents. Checked when a document is read: definitions that an older release has stored stay valid.
 
@@ -125,7 +125,7 @@ pub(crate) const JOB_PORTS_MAX: u64 = 50_000;
 /// Time between the notice of a planned end and SIGTERM. The drain of a machine waits for it. 422 beyond.
 pub const NOTICE_SECONDS_MAX: u32 = 3600;
 
-/// Longest time for which room has to stay free before an elastic run grows into it.
+/// Longest time for which room has to stay free before an elastic run grows into it. 422 beyond.
 pub(crate) const GROW_AFTER_SECONDS_MAX: u32 = 86_400;
 
 /// Time without a leader after which an agent ends a task (`stopAfterSeconds`). The leader waits for longer before
@@ -150,8 +150,8 @@ pub const SECRET_BYTES_MAX: usize = 64 << 10;
 /// Levels of arrays and objects in a request's body, the limit of `serde_json`. 400 beyond.
 pub(crate) const JSON_DEPTH_MAX: usize = 127;
 
-/// Size of all that the aliases of a YAML text repeat, with 8 bytes for each value. A few lines of aliases can stand for
-/// gigabytes, and no request holds more than half of this.
+/// Size of all that the aliases of a YAML text repeat, with 8 bytes for each value. A few lines of aliases can stand for gigabytes,
+/// and no request holds more than half of this. The file is rejected beyond.
 pub(crate) const ALIAS_BYTES_MAX: usize = 2 << 20;
 
 // The replicated state. `apply` checks these limits, so a release that changes one refuses commands that
@@ -178,10 +178,10 @@ pub const ARRAY_ATTEMPTS_KEPT_MAX: usize = 500;
 /// Output of one task that waits on its agent's disk for `clusterctl run`. Then the task's writes block, as with a pipe.
 pub const OUTPUT_SPOOL_BYTES_MAX: u64 = 64 << 20;
 
-/// Each amount of a quota, in cores, MiB or GPUs: more than any cluster has, and little enough to be added up.
+/// Each amount of a quota, in cores, MiB or GPUs: more than any cluster has, and little enough to be added up. 422 beyond.
 pub(crate) const QUOTA_AMOUNT_MAX: u64 = 1_000_000_000_000;
 
-/// Addresses that an agent reports besides `--ip`.
+/// Addresses that an agent reports besides `--ip`. The others are left out.
 pub const AGENT_ADDRESSES_MAX: usize = 64;
 
 /// Instances of an app with `members` or `primaryCheck`. A quorum has three to seven, and each member takes an address.
@@ -192,7 +192,7 @@ pub const MEMBERS_MAX: u32 = 16;
 /// group lists the parameter.
 pub(crate) const DOCKER_LOG_BYTES_MAX: u64 = 100 << 20;
 
-/// Number of these files. The time of a rotation grows with it.
+/// Number of these files. The time of a rotation grows with it. 422 beyond, as above.
 pub(crate) const DOCKER_LOG_FILES_MAX: u64 = 100;
 
 /// Bytes of a log that wait in the memory of the Docker Engine (`max-buffer-size`), which no limit of the container
@@ -218,7 +218,7 @@ pub(crate) const AGENT_ATTRIBUTES_MAX: usize = 256;
 /// Bytes of the name or the value of an attribute.
 pub(crate) const AGENT_ATTRIBUTE_BYTES_MAX: usize = 1 << 10;
 
-/// Bytes of the names and values of an agent's attributes together.
+/// Bytes of the names and values of an agent's attributes together. The agent does not start beyond.
 pub(crate) const AGENT_ATTRIBUTES_BYTES_MAX: usize = 64 << 10;
 
 /// Devices of an agent, GPUs included. Every master keeps them. An agent with more `--devices` does not start; more GPUs are not offered.

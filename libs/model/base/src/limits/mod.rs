@@ -1,5 +1,5 @@
 //! The limits that crates of several families share. Every other limit is in the `limits.rs` of the lowest crate that uses it, so
-//! that a change rebuilds little. `docs/limits.md` lists them all, and a test compares that page with these files.
+//! that a change rebuilds little. `docs/limits.md` lists those that ordinary use can reach, with values from these files.
 //!
 //! The end of a name is its unit: `_BYTES_MAX`, `_SECONDS_MAX`, `_MILLIS_MAX`, otherwise it is a count. "422
 //! beyond" means that a request above the limit is refused with that status.
@@ -16,7 +16,8 @@ pub const CLOCK_DIFFERENCE_SECONDS_MAX: u64 = 60;
 
 // Trees: the directories, files and images in the cluster's store, and volumes that move.
 
-/// Bytes of the list of a tree's files, directories and links: about 100 for each file, and 32 for each MiB of data.
+/// Bytes of the list of a tree's files, directories and links: about 100 for each file, and 32 for each MiB of data. The transfer is
+/// rejected beyond.
 pub const MANIFEST_BYTES_MAX: usize = 128 << 20;
 
 /// Writes the value of a limit with the unit that the end of its name says: `1 MiB`, `30 s`, `10,000`.
