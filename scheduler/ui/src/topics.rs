@@ -54,8 +54,8 @@ impl Topics {
             // The changed apps have events of their own, but a group may be empty.
             Event::GroupChanged { id: group, .. } if !group.is_root() => self.add_name("app", group),
             Event::GroupChanged { .. } | Event::PlacementDropped { .. } => {}
-            // The kills have events of their own.
-            Event::Evicted { .. } => {}
+            // The kills, changes and placements that go with these have events of their own.
+            Event::Evicted { .. } | Event::AppRequested { .. } | Event::PortsReleased => {}
             Event::TaskPlaced { task }
             | Event::TaskStartable { task }
             | Event::TaskKill { task, .. }

@@ -174,6 +174,7 @@ impl WorkQueue {
                 self.has_freed_resources = true;
                 self.mark_app_of(&task.id);
             }
+            Event::PortsReleased => self.has_freed_resources = true,
             Event::TaskPlaced { task }
             | Event::TaskStartable { task }
             | Event::TaskKill { task, .. }

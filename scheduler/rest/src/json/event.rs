@@ -264,6 +264,7 @@ impl EventBuilder<'_> {
             | Event::QuotaChanged { .. }
             | Event::TimeSetBack
             | Event::OpeningsChanged
+            | Event::PortsReleased
             | Event::TaskStartable { .. }
             | Event::TaskKill { .. }
             | Event::TaskExpunged { .. }

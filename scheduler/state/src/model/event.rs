@@ -91,6 +91,8 @@ pub enum Event {
     MastersChanged,
     /// The firewall has opened or closed a network or a port.
     OpeningsChanged,
+    /// The ports of former backends are free for other apps.
+    PortsReleased,
 
     /// A deployment was accepted.
     DeploymentStarted { deployment: Arc<Deployment> },

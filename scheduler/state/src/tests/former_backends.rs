@@ -15,7 +15,7 @@ fn release(test: &mut TestState, release: BackendRelease) {
 /// Leaves a former backend of `/listed`.
 pub(super) fn use_former_backends(test: &mut TestState) {
     release(test, BackendRelease::default());
-    test.settle(vec![app("/listed", json!({"routes": [{"host": "listed.test"}]}))]);
+    test.deploy(vec![app("/listed", json!({"routes": [{"host": "listed.test"}]}))]);
     let task = test.start_task("/listed", 0, PORT);
     test.report_state(&task, TaskState::Failed);
 }

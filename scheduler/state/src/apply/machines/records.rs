@@ -19,7 +19,10 @@ impl ApplyContext<'_> {
             }
             MachineCommand::Describe { .. } => {}
             MachineCommand::OpenDoors(agents) => state.machines.open_doors = agents.into(),
-            MachineCommand::ReleaseBackends(release) => state.release_backends(release),
+            MachineCommand::ReleaseBackends(release) => {
+                state.release_backends(release);
+                self.emit(crate::Event::PortsReleased);
+            }
             MachineCommand::Estimate(estimates) => {
                 estimates.into_iter().for_each(|(app, mib)| state.set_estimate(app, mib));
             }

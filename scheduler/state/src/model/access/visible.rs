@@ -249,6 +249,7 @@ fn visible_event(event: &Event, group: &GroupId) -> Option<Event> {
         | Event::AgentForgotten { .. }
         | Event::TimeSetBack
         | Event::OpeningsChanged
+        | Event::PortsReleased
         | Event::MastersChanged => true,
         Event::DeploymentStarted { deployment } => {
             return of(deployment).map(|deployment| Event::DeploymentStarted { deployment });
