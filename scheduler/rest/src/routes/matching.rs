@@ -54,6 +54,7 @@ const PATH_PARAMETERS: &[PathParameter] = &[
     PathParameter("jobId", One, "The id of a job.", "prod.report"),
     PathParameter("scheduleId", One, "The id of a schedule.", "nightly"),
     PathParameter("runId", One, "The id of a run.", "20200101120000ab1c2"),
+    PathParameter("requestId", One, "The X-Request-Id of a request.", "3f2a9c1e-7b4d-4e0a-9c55-0d1e2f3a4b5c"),
     PathParameter("treeId", One, "The hash of a tree's manifest.", "0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e"),
     PathParameter("imageName", Relative(1), "The name of an image. Slashes may stand as they are.", "shop/web"),
     PathParameter("registry", One, "The host of a registry, with its port if it has one.", "ghcr.io"),
