@@ -34,7 +34,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 struct Gaps(BTreeMap<String, [Option<(u64, u64)>; 2]>);
 
 impl Gaps {
-    fn add(&mut self, app: &str, is_notable: bool, (first, last): (u64, u64)) {
+    fn add(&mut self, app: &str, is_notable: bool, first: u64, last: u64) {
         let times =
             self.0.entry(app.to_owned()).or_default()[usize::from(is_notable)].get_or_insert((first, last));
         *times = (times.0.min(first), times.1.max(last));
@@ -42,7 +42,7 @@ impl Gaps {
 
     fn add_lines(&mut self, lines: &[u8]) {
         for line in read_lines(lines) {
-            self.add(line.app, line.is_notable, (line.time, line.time));
+            self.add(line.app, line.is_notable, line.time, line.time);
         }
     }
 
@@ -82,7 +82,7 @@ impl Recorder {
         if lines.len() < RECORD_BUFFER_BYTES_MAX {
             SpoolLine::write_record(time, app, record, lines);
         } else {
-            buffer.gaps.add(app, record.is_notable(), (time, time));
+            buffer.gaps.add(app, record.is_notable(), time, time);
         }
     }
 }
@@ -134,8 +134,8 @@ impl SpoolWriter {
 
     /// Empties a buffer. What the spool can't take becomes a gap.
     fn write(&mut self, buffer: &mut Buffer, is_last: bool) {
-        for (app, is_notable, times) in take(&mut buffer.gaps).iter() {
-            self.gaps.add(app, is_notable, times);
+        for (app, is_notable, (first, last)) in take(&mut buffer.gaps).iter() {
+            self.gaps.add(app, is_notable, first, last);
         }
         if buffer.ordinary.is_empty() && buffer.notable.is_empty() && self.gaps.0.is_empty() {
             return;
@@ -173,8 +173,8 @@ impl SpoolWriter {
         // While the spool is full the gaps only grow, and would fill what is left for errors.
         if size < SPOOL_ORDINARY_BYTES_MAX || is_last {
             let mut lines = Vec::new();
-            for (app, is_notable, times) in self.gaps.iter() {
-                SpoolLine::write_gap(times, app, is_notable, &mut lines);
+            for (app, is_notable, (first, last)) in self.gaps.iter() {
+                SpoolLine::write_gap(first, last, app, is_notable, &mut lines);
             }
             append_whole(&mut spool, &mut lines)?;
             self.gaps = Gaps::default();

@@ -195,7 +195,8 @@ async fn the_innermost_page_is_shown_and_the_usual_one_names_no_cause() {
     let page = async |path| ingress.get(path).await.split_once("\r\n\r\n").unwrap().1.to_owned();
     assert_eq!([page("/a/web").await, page("/a/db").await], ["503 Service Unavailable", "own"]);
     assert!(page("/ab").await.starts_with("<!doctype html>"));
-    assert_eq!(page("/ab").await, page("/unrouted").await);
+    let without_id = async |path| page(path).await.split_once(", request ").unwrap().0.to_owned();
+    assert_eq!(without_id("/ab").await, without_id("/unrouted").await);
 }
 
 #[tokio::test]

@@ -16,6 +16,6 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
     let record = RequestRecord { id: "a1", status: 504, method: "GET", path: "/cart", ..Default::default() };
     let mut spool = Vec::new();
     SpoolLine::write_record(1, "/shop/web", &record, &mut spool);
-    SpoolLine::write_gap((2, 3), "/shop/web", false, &mut spool);
+    SpoolLine::write_gap(2, 3, "/shop/web", false, &mut spool);
     vec![spool]
 }

@@ -83,6 +83,7 @@ fn a_leader_that_is_cut_off_gives_no_old_answers() -> anyhow::Result<()> {
 #[test]
 fn an_agent_whose_queries_a_firewall_drops_has_a_problem_with_the_port_to_open() -> anyhow::Result<()> {
     in_namespace(|_| {
+        run_command(Command::new("ip").args(["link", "set", "lo", "up"]))?;
         let cluster = ProcessCluster::new()?;
         let _master = cluster.master()?;
         let resolver = address_for_resolver();

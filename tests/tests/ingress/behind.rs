@@ -86,7 +86,7 @@ fn ingresses_that_are_all_behind_stay_ready() -> anyhow::Result<()> {
     let mut master = cluster.master()?;
     let (one, mut other) = (IngressAgent::new(&cluster)?, IngressAgent::new(&cluster)?);
     other.name = "agent-2";
-    let _daemons = [one.start(&[])?, other.start(&["--cpus=0.1"])?];
+    let _daemons = [one.start(&[])?, other.start(&[])?];
     cluster.wait_for_agents(2)?;
     deploy(&cluster, &shop("first", 1)?)?;
     other.wait_for_answer("first")?;

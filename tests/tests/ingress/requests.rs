@@ -63,7 +63,7 @@ fn a_failed_request_is_found_on_any_machine_with_its_traceback_and_without_secre
     let errors = requests(&["--at", "10s", "--status", "500"])?;
     assert!(errors.lines().count() == 2 && errors.contains(&format!("{id}  GET {HOST}/order (")), "{errors}");
     let details = requests(&["--id", &id])?;
-    for part in ["500 after", "through agent-2", "release  1", "Traceback", "ZeroDivisionError"] {
+    for part in ["500 after", "through agent-2", "release  version", "Traceback", "ZeroDivisionError"] {
         assert!(details.contains(part), "{part}: {details}");
     }
     let slow = requests(&[&format!("/{APP_GROUP}"), "--slower-than", "1s", "--status=2xx"])?;

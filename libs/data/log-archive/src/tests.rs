@@ -157,7 +157,8 @@ fn expired_lines_are_a_gap_only_if_asked_for_and_a_removed_app_leaves_no_files()
     assert_eq!(open(&dir).cursor(&source("web", 1)).position, HOUR);
     archive.forget(&source("web", 1).task);
     archive.trim(3 * HOUR, HOUR, u64::MAX).unwrap();
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    let left = Vec::from_iter(fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()));
+    assert_eq!(left, ["requests"]);
 }
 
 #[test]

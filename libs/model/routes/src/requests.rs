@@ -136,7 +136,7 @@ impl<'a> SpoolLine<'a> {
     }
 
     /// Appends the line of a gap.
-    pub fn write_gap((first, last): (u64, u64), app: &str, is_notable: bool, out: &mut Vec<u8>) {
+    pub fn write_gap(first: u64, last: u64, app: &str, is_notable: bool, out: &mut Vec<u8>) {
         let kind = if is_notable { 'N' } else { 'O' };
         writeln!(out, "{last}\t{app}\t{kind}\t{first}").expect("a vector takes any text");
     }
@@ -174,7 +174,7 @@ mod tests {
         assert!((0..line.len()).all(|end| SpoolLine::read(&line[..end]).is_none()));
 
         line.clear();
-        SpoolLine::write_gap((3, 9), "", false, &mut line);
+        SpoolLine::write_gap(3, 9, "", false, &mut line);
         let gap = SpoolLine { time: 9, app: "", is_notable: false, content: Spooled::Gap(3) };
         assert_eq!(SpoolLine::read(&line), Some(gap));
     }

@@ -72,9 +72,8 @@ async fn a_resumed_stream_has_the_api_post_events_from_when_nobody_listened() {
     first.put("/v2/apps/a?force=true", json!({"instances": 2})).await.expect(200);
     let mut events = resume(&first, "/v2/events?event_type=api_post_event", "1").await;
     for uri in ["/v2/apps", "/v2/apps/a"] {
-        let (kind, data) = events.next().await;
-        assert_eq!((kind.as_str(), &data["uri"]), ("api_post_event", &json!(uri)));
-        assert_eq!(data["appDefinition"]["id"], "/a");
+        let frame = events.frame().await.expect("an event");
+        assert!(frame.contains(&format!(r#""uri":"{uri}","appDefinition":{{"id":"/a""#)), "{frame}");
     }
 }
 

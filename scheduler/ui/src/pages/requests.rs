@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_visitors_and_tasks_have_written_stays_text() {
+    fn text_of_visitors_and_tasks_stays_text() {
         let request =
             RequestEntry { path: "/<b>".into(), task: Some("t".into()), status: 500, ..Default::default() };
         let lines = vec![RequestLine { text: "<script>".into(), ..Default::default() }];

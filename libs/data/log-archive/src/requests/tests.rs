@@ -99,7 +99,7 @@ fn a_reader_that_follows_gets_each_request_once_however_late_it_is_archived() {
     archive.requests.add_spool(number, &spool(10, [("/web", 200, 1)])[..]).unwrap();
     let after = Some(archive.requests.next_position(50));
     let mut late = spool(2, [("/web", 200, 1)]);
-    SpoolLine::write_gap((3 * SECOND, 4 * SECOND), "/web", false, &mut late);
+    SpoolLine::write_gap(3 * SECOND, 4 * SECOND, "/web", false, &mut late);
     let number = archive.requests.next_position(40);
     archive.requests.add_spool(number, &late[..]).unwrap();
     assert_eq!(found(&archive, &RequestQuery { after, ..all() }), ["r2", "dropped"]);
