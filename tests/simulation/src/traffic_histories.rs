@@ -22,7 +22,9 @@ use serde_json::json;
 use spec::wire::{AgentInfo, MasterMessage, TaskState};
 use state::testing::cluster::{TestState, id, info};
 use state::testing::{fixture, master_fixture};
-use state::{AppliedEntry, Command, Condition, Deploy, Outcome, Presence, RoutingScope, State, Task};
+use state::{
+    AppliedEntry, Command, Condition, Deploy, MasterInfo, Outcome, Presence, RoutingScope, State, Task,
+};
 
 const WEB: &str = "/web";
 const OTHER: &str = "/other";
@@ -102,10 +104,11 @@ impl Site {
     fn new(seed: u64) -> Self {
         let mut test = TestState::new(0);
         for number in 1..=2 {
-            test.run(Command::SetMaster {
-                id: MasterId(number),
-                info: master_fixture::info(&format!("m{number}")),
-            });
+            let info = MasterInfo {
+                version: MasterInfo::own_version(),
+                ..master_fixture::info(&format!("m{number}"))
+            };
+            test.run(Command::SetMaster { id: MasterId(number), info });
         }
         let worker = AgentInfo { ports: vec![(31_000, 31_007)], ..fixture::info("worker", "") };
         test.run(Command::RegisterAgent { id: None, info: worker });
@@ -379,6 +382,7 @@ mod tests {
 
     #[test]
     fn each_stall_has_a_planted_bug_that_is_caught() {
+        assert_eq!((0..10).find_map(|seed| run(seed).err()), None, "without one");
         for (mutant, invariant) in [
             (Mutant::TrustOldZone, "I95"),
             (Mutant::OutliveTask, "I95"),
