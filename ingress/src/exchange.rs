@@ -23,6 +23,7 @@ use crate::routing::{Dataplane, RouteSettings};
 
 /// The header with the id of a request.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static(REQUEST_ID_HEADER);
+const CLIENT_LEFT: &str = "The client left before the response.";
 const BROKEN_OFF: &str = "The task broke off its response.";
 /// The status that is recorded when the client leaves before the response. nginx introduced it.
 const CLIENT_GONE: u16 = 499;
@@ -145,7 +146,7 @@ impl HttpExchange {
             status: self.status.unwrap_or(CLIENT_GONE),
             micros: self.switched_after.unwrap_or_else(|| self.started.elapsed()).as_micros() as u64,
             bytes: self.bytes as u64,
-            error: self.error,
+            error: if self.status.is_some() { self.error } else { CLIENT_LEFT },
             route,
             method: shortened(head.method.as_str()),
             protocol: match head.version {

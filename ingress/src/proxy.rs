@@ -34,6 +34,8 @@ use crate::routing::{Dataplane, LiveRoute, RouteSettings, Routing};
 use crate::rules::{compression, cors};
 use crate::yielding::Standing;
 
+/// What is recorded as the cause of its own errors while the ingress yields to others.
+const BEHIND: &str = "This ingress was behind, and may have had outdated routes.";
 /// Not 404, which clients and crawlers take as final: the table may be on its way. marathon-lb answers the same.
 const NO_ROUTE: OwnAnswer =
     OwnAnswer(StatusCode::SERVICE_UNAVAILABLE, "No app has a route for this host and path.\n");
@@ -71,7 +73,9 @@ pub async fn answer(
     let mut response = match route(&dataplane, &mut exchange, head, &mut body).await {
         Ok(response) => response,
         Err(refusal) => {
-            exchange.refused(refusal.answer.1);
+            let OwnAnswer(status, cause) = refusal.answer;
+            let is_outdated = status.is_server_error() && dataplane.standing.yields();
+            exchange.refused(if is_outdated { BEHIND } else { cause });
             let app = exchange.settings.as_ref().map_or("", |settings| &settings.route.app);
             let id = exchange.id.to_str().unwrap_or_default();
             refusal.page(&dataplane.routing.load().pages, app, id, bodiless)

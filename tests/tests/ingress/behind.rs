@@ -76,7 +76,7 @@ fn an_ingress_without_its_agent_yields_is_named_and_never_leads_to_another_app()
     wait_for("it to be ready again", || is_ready(stale.http))?;
     // What it has served meanwhile has waited for the agent.
     let errors = output_of(&mut cluster.clusterctl(&["requests", "--errors"])?)?;
-    assert!(errors.contains("503") && errors.contains("No task of the app accepts connections"), "{errors}");
+    assert!(errors.contains("503") && errors.contains("This ingress was behind"), "{errors}");
     Ok(())
 }
 

@@ -12,7 +12,8 @@ use super::caddy;
 use super::shop::IngressAgent;
 
 /// Response headers that describe the proxy or one connection.
-const OWN_HEADERS: [&str; 6] = ["date", "server", "via", "alt-svc", "connection", "transfer-encoding"];
+const OWN_HEADERS: [&str; 7] =
+    ["x-request-id", "date", "server", "via", "alt-svc", "connection", "transfer-encoding"];
 /// The scheme and curl's option for each protocol.
 const PROTOCOLS: [(&str, &str); 3] = [("http", "--http1.1"), ("https", "--http1.1"), ("https", "--http2")];
 
