@@ -10,7 +10,7 @@ pub(super) const GROUPS: [(&str, &str, &str); 7] = [
     ("Deployment", "deploy compose scale restart rollback remove", "apply promote deployments images"),
     (
         "Inspection",
-        "status apps tasks releases logs exec ui",
+        "status apps tasks releases logs requests exec ui",
         "top queue events cp forward kill log-shipping",
     ),
     ("Job", "run jobs runs stop", "attach collect usage slurm"),

@@ -51,10 +51,16 @@ pub struct RequestsArgs {
 
 /// Converts a time to what the REST API takes.
 fn moment(text: &str) -> Result<String, String> {
-    match local_time(text.trim(), &Zoned::now()) {
-        Some(time) => Ok(time.to_string()),
-        None => super::since(text)
-            .or(Err("write a time like 14:05 or \"2027-01-31 14:05\", or an age like 2h".to_owned())),
+    let text = text.trim();
+    if let Some(time) = local_time(text, &Zoned::now()) {
+        return Ok(time.to_string());
+    }
+    // Elsewhere a number alone means seconds, but here 14.05 and 1405 are rather meant as times.
+    let is_number = text.parse::<f64>().is_ok();
+    match super::since(text) {
+        Ok(seconds) if !is_number && seconds.parse::<u64>().is_ok() => Ok(format!("{seconds}s")),
+        Ok(time) if !is_number => Ok(time),
+        _ => Err("write a time like 14:05 or \"2027-01-31 14:05\", or an age like 2h".to_owned()),
     }
 }
 
@@ -80,6 +86,14 @@ fn local_time(text: &str, now: &Zoned) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_number_without_a_unit_is_no_moment() {
+        assert_eq!(
+            ["14.05", "1405", "2m"].map(|text| moment(text).ok()),
+            [None, None, Some("120s".to_owned())]
+        );
+    }
 
     #[test]
     fn a_time_of_day_is_the_last_one_on_the_local_clock() {

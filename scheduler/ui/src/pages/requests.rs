@@ -18,7 +18,7 @@ pub const REQUESTS_SHOWN: u32 = 100;
 
 const FILTERS: [(&str, &str, &str); 6] = [
     ("path", "App or group", "/shop"),
-    ("at", "Around (UTC)", "2027-01-31 14:05"),
+    ("at", "Around (UTC)", "14:05"),
     ("since", "Or since", "such as 2h"),
     ("status", "Status", "504 or 4xx"),
     ("slowerThan", "Slower than (ms)", "1000"),

@@ -80,7 +80,7 @@ async fn list(master: &MasterClient, output: Output, args: &RequestsArgs) -> any
             }
         }
         if !args.follow {
-            return printer.finish();
+            return printer.finish(args);
         }
         sleep(RECONNECT_PAUSE).await;
         let since = printer.recent.first().map_or(began, |(time, _)| *time);
@@ -96,7 +96,7 @@ struct Printer {
     recent: BTreeSet<(Timestamp, String)>,
     has_requests: bool,
     has_gaps: bool,
-    /// The id of the last error.
+    /// The id of the last error that a task was asked for.
     failed: Option<String>,
 }
 
@@ -118,7 +118,7 @@ impl Printer {
                 terminal::print(&request_heads());
             }
             terminal::print(&request_line(&entry));
-            if entry.is_error() {
+            if entry.is_error() && entry.task.is_some() {
                 self.failed = Some(entry.id);
             }
         }
@@ -133,17 +133,28 @@ impl Printer {
         self.recent.insert((time, format!("{} {}", entry.time, entry.id)))
     }
 
-    fn finish(self) -> anyhow::Result<()> {
+    fn finish(self, args: &RequestsArgs) -> anyhow::Result<()> {
         if let Some(id) = self.failed {
             terminal::print_error(&format!(
-                "`clusterctl requests --id {id}` shows the last error with its task's output"
+                "`clusterctl requests --id {id}` shows the last error of a task, with its output"
             ));
         } else if !self.has_requests && self.output == Output::Table {
-            terminal::print_error("no request matches");
+            terminal::print_error(&format!("no request matches{}", period(args)));
         }
         ensure!(!self.has_gaps, INCOMPLETE);
         Ok(())
     }
+}
+
+/// Says how the times in the options were understood, since they may have been meant for another day or time zone.
+fn period(args: &RequestsArgs) -> String {
+    let mut period = String::new();
+    for (word, time) in [("around", &args.at), ("since", &args.since), ("until", &args.until)] {
+        if let Some(time) = time.as_ref().filter(|time| time.parse::<Timestamp>().is_ok()) {
+            period += &format!(" {word} {}", local_time(time, "%F %R %Z"));
+        }
+    }
+    period
 }
 
 fn detail_lines(RequestDetails { request, others, lines, gaps }: &RequestDetails) -> Vec<String> {
@@ -167,15 +178,13 @@ fn detail_lines(RequestDetails { request, others, lines, gaps }: &RequestDetails
         shown.extend(others.iter().map(request_line));
     }
     if let Some(task) = &request.task {
+        let all = format!("`clusterctl logs {task}` has all of its output");
         let heading = if lines.is_empty() {
-            "The task wrote nothing at that time"
+            format!("The task wrote nothing at that time; {all}")
         } else {
-            "The task wrote at that time"
+            format!("The task wrote at that time ({all}):")
         };
-        shown.extend([
-            String::new(),
-            printable(&format!("{heading} (`clusterctl logs {task}` has all of its output):")),
-        ]);
+        shown.extend([String::new(), printable(&heading)]);
         let line = |line: &api::RequestLine| {
             format!("{} {}", local_time(&line.time, "%T%.3f"), terminal::printable_log_line(&line.text))
         };

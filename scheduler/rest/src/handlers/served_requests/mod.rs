@@ -48,13 +48,8 @@ pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let cluster = api.cluster.unrestricted().clone();
     let mut reader = Reader::new(cluster.clone(), query);
     let found = reader.next_round().await;
-    if found.is_empty()
-        && !reader.query.paths.iter().any(|path| path.is_root() || log_search::exists(&cluster.state(), path))
-    {
-        let path = &reader.query.paths[0];
-        return Err(ApiError::not_found(format!(
-            "{path} does not exist, and no archive has such requests of it"
-        )));
+    if found.is_empty() {
+        check_existence(api, &reader.query)?;
     }
 
     let first = if reader.query.tail.is_some() {
@@ -68,7 +63,22 @@ pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
 }
 
 pub(crate) async fn show_summary(api: &ApiContext, request: &ApiRequest) -> ApiResult {
-    Ok(response::ok(&summary(api.cluster.unrestricted(), parse(api, &request.query)?).await))
+    let query = parse(api, &request.query)?;
+    let summary = summary(api.cluster.unrestricted(), query.clone()).await;
+    if summary.routes.is_empty() && summary.gaps.is_empty() {
+        check_existence(api, &query)?;
+    }
+    Ok(response::ok(&summary))
+}
+
+/// Refuses a search that has found nothing if its path may be a typo.
+fn check_existence(api: &ApiContext, query: &RequestQuery) -> ApiResult<()> {
+    let (state, own) = (api.cluster.unrestricted().state(), api.cluster.token_group());
+    if query.paths.iter().any(|path| path.is_root() || *path == own || log_search::exists(&state, path)) {
+        return Ok(());
+    }
+    let path = &query.paths[0];
+    Err(ApiError::not_found(format!("no app or group {path} exists, and no archive has such requests of it")))
 }
 
 /// Returns the last requests that a query with a `tail` finds, the oldest first.

@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use base::past_time;
+use base::time::Timestamp;
 use log_archive::{RequestQuery, nanos};
 use routes::requests::is_request_id;
 use spec::streams::log_time::NANOS_PER_MILLI;
@@ -10,7 +12,7 @@ use views::request::query_params::QueryParams;
 
 use crate::context::ApiContext;
 use crate::handlers::log_search::{check_paths, optional};
-use crate::handlers::{logs, rights};
+use crate::handlers::rights;
 use crate::limits::REQUESTS_TAIL_MAX;
 use crate::responses::error::{ApiError, ApiResult};
 
@@ -51,11 +53,8 @@ pub(crate) fn parse(api: &ApiContext, params: &QueryParams) -> ApiResult<Request
 fn times(params: &QueryParams) -> ApiResult<(u64, Option<u64>)> {
     let now = clock::now();
     let time = |key| {
-        let read =
-            |text: &str| logs::since(text, now).ok().or_else(|| base::past_time::parse(text, now).ok());
-        optional(params, key, "a time like 2020-01-01T00:00:00Z, or an age like 2h", |text| {
-            read(text).map(nanos)
-        })
+        let expected = "a time in UTC like 14:05 or 2020-01-01T00:00:00Z, or an age like 2h";
+        optional(params, key, expected, |text| moment(text, now).map(nanos))
     };
     match (time("at")?, time("since")?, time("until")?) {
         (Some(at), None, None) => {
@@ -66,6 +65,20 @@ fn times(params: &QueryParams) -> ApiResult<(u64, Option<u64>)> {
             Err(ApiError::unprocessable("until must be later than since"))
         }
         (None, since, until) => Ok((since.unwrap_or(0), until)),
+    }
+}
+
+/// Reads a time of day as the last such time, or else a time or an age. A number alone could be meant as either.
+fn moment(text: &str, now: Timestamp) -> Option<Timestamp> {
+    if text.parse::<f64>().is_ok() {
+        return None;
+    }
+    let at_day_of =
+        |day: Timestamp| past_time::parse(&format!("{} {text}", &day.to_string()[..10]), now).ok();
+    match at_day_of(now) {
+        Some(today) if nanos(today) <= nanos(now) + AROUND_NANOS => Some(today),
+        Some(_) => at_day_of(past_time::parse("1d", now).ok()?),
+        None => past_time::parse(text, now).ok(),
     }
 }
 
@@ -81,6 +94,21 @@ fn statuses(text: &str) -> Option<RangeInclusive<u16>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_moment_is_a_time_of_day_a_time_or_an_age() {
+        let now: Timestamp = "2027-01-10T09:30:00Z".parse().unwrap();
+        for (text, expected) in [
+            ("09:05", Some("2027-01-10T09:05:00Z")),
+            ("14:05", Some("2027-01-09T14:05:00Z")),
+            ("2027-01-03 14:05", Some("2027-01-03T14:05:00Z")),
+            ("120s", Some("2027-01-10T09:28:00Z")),
+            ("14.05", None),
+            ("1405", None),
+        ] {
+            assert_eq!(moment(text, now), expected.map(|time| time.parse().unwrap()), "{text}");
+        }
+    }
 
     #[test]
     fn a_status_is_a_number_or_a_class() {

@@ -5,7 +5,8 @@ use crate::handlers::served_requests;
 
 const PATH: Field =
     Field("path[]", Text, "An app or a group, which may be gone. By default all that the token sees.");
-const SINCE: Field = Field("since", Text, "A time, or an age such as `2h`.");
+const SINCE: Field =
+    Field("since", Text, "A time, a time of day in UTC such as `14:05`, or an age such as `2h`.");
 const UNTIL: Field = Field("until", Text, "A time, or an age such as `2h`.");
 const AT: Field = Field("at", Text, "From five minutes before this time until five minutes after it.");
 const STATUS: Field = Field("status", Text, "Only this status, or a class such as `4xx`.");
