@@ -71,7 +71,7 @@ pub enum Verb {
     /// List the load balancer's routes and certificates.
     #[command(disable_help_subcommand = true)]
     Routes(nouns::Listed<RoutesArgs>),
-    /// Find the requests that the load balancer has served, and why one has failed.
+    /// Find visitors' requests, and why one has failed.
     Requests(super::requests::RequestsArgs),
     /// Show visitors a maintenance page, while the tasks keep running.
     #[command(subcommand, after_help = "Example:\n  clusterctl maintenance-mode enable /shop")]
