@@ -156,11 +156,11 @@ fn traefik_2_and_marathon_python_lose_no_request_in_ten_updates() -> anyhow::Res
     let mut python = Command::new(interpreter);
     python.arg(root().join("tests/clients/follow_tasks.py")).arg(master).env("PYTHONDONTWRITEBYTECODE", "1");
     let _python = Daemon::start(&mut python, &cluster.path("python.log"))?;
-    let has_seen = |release: &str| wait_for(release, || Ok(cluster.log("python.log").contains(release)));
+    let has_seen = |release: &str| wait_for(release, || Ok(cluster.log("python").contains(release)));
     has_seen("release-10")?;
     (11..=20).try_for_each(update)?;
     has_seen("release-20")?;
-    let answers = cluster.log("python.log");
+    let answers = cluster.log("python");
     assert_eq!(answers.lines().find(|line| line.starts_with("failed")), None);
     Ok(())
 }
